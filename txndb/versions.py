@@ -141,6 +141,9 @@ class Since:
     LOCK_ESCALATION: Final = 12
     """A gateway can ask leaseholders to replace a transaction's locks by covering spans (rule W2)."""
 
+    LIMITED_PAGES: Final = 13
+    """Backward scans and scans with a limit can ask leaseholders for whole pages of rows."""
+
     READERS_YIELD: Final = 13
     """Leaseholders ask a transaction that has only read to yield before they wound it (rule K10)."""
     PREFETCH: Final = 13

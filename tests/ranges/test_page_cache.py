@@ -50,17 +50,19 @@ def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
     cache_hits = 0
     for now in range(1, 600):
         if rng.random() < 0.1:
-            write(script, rng.choice(keys), b"v%d," % now if rng.random() < 0.7 else None, stamp(now))
+            write(script, rng.choice(keys), pack_row((now,)) if rng.random() < 0.7 else None, stamp(now))
             continue
         low, high = (b"a", b"z") if rng.random() < 0.5 else sorted(rng.sample([b"a", *keys, b"z"], 2))
         at = rng.choice((TIMESTAMP_MAX, stamp(now), stamp(rng.randrange(1, now + 1))))
-        plain = mvcc.scan(script.engine, low, high, at)
+        reverse = rng.random() < 0.4
+        plain = mvcc.scan(script.engine, low, high, at, reverse=reverse)
         timestamps = [mvcc.get(script.engine, key, at)[1] for key in keys if low <= key < high]
         found, newest = b"", 0
-        while low:
+        while low and high:
             cache_hits += state.pages.at(low, high, at) is not None
-            page = holder._reader.page(api.SnapshotScan(at, low, high, 0, False, b"digest"), at)
-            found, newest, low = found + page.rows[0][1], max(newest, page.newest), page.resume
+            page = holder._reader.page(api.SnapshotScan(at, low, high, 0, reverse, b"digest"), at)
+            found, newest = found + page.rows[0][1], max(newest, page.newest)
+            low, high = (low, page.resume) if reverse else (page.resume, high)
         assert found == b"".join(value for _, value in plain.rows)
         assert newest >= max(timestamps, default=0)
         _check_invariants(state.pages, lru)

@@ -99,6 +99,23 @@ class PageCache:
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end
 
+    def ending_at(self, start: bytes, end: bytes, timestamp: int) -> Page | None:
+        """Like `at`, for a backward scan: return the page that ends at `end`, unless it begins before `start`."""
+        page = self._last_before(end)
+        is_usable = page is not None and start <= page.start and page.end == end and timestamp >= page.newest
+        return page if is_usable else None
+
+    def boundary_before(self, start: bytes, end: bytes) -> bytes:
+        """Return where a new page that ends at `end` must begin: at the edge of a cached page, or at `start`."""
+        page = self._last_before(end)
+        if page is None:
+            return start
+        return max(start, page.end if page.end < end else page.start)
+
+    def _last_before(self, key: bytes) -> Page | None:
+        place = bisect_left(self.starts, key)
+        return self._pages[self.starts[place - 1]] if place else None
+
     def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, lru: PageLru) -> Page | None:
         """Cache the rows that a scan found in [start, end), which must be the newest versions.
 

@@ -12,11 +12,12 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.encoding.columns import DecodedColumns
+from txndb.encoding.rows import count_rows, join_rows, rows_apart
 from txndb.errors import SqlError
 from txndb.ids import Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
 from txndb.ranges import api
-from txndb.ranges.pages import PageLru
+from txndb.ranges.pages import Page, PageLru
 from txndb.ranges.state import RangeState
 from txndb.storage import history, mvcc
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
@@ -87,7 +88,7 @@ class ReplicaReader:
         scanner = mvcc.Scanner(self.state.engine, start, end, at, self.state.max_applied_ts)
         matches = self._compile(request.program) if request.program else None
         if isinstance(matches, mvcc.ScanReducer):
-            return partial(self._reduce, matches, scanner, at, deadline_us)
+            return partial(self._reduce, matches, scanner, at, deadline_us, reverse=request.reverse)
         monotonic_us = self.clock.source.monotonic_us
         return partial(
             scanner.scan,
@@ -105,43 +106,69 @@ class ReplicaReader:
         deadline_us: int,
         start: bytes,
         end: bytes,
+        *,
+        reverse: bool,
     ) -> mvcc.ScanPage:
         """Run a pushed-down computation, such as an aggregate, over a page of [start, end), and return its result.
 
         The result takes the place of the rows, as a single pair with an empty key. Rows come from the page cache where
         possible, and are added to it if they are still current.
         """
-        cache = self.state.pages
         monotonic_us = self.clock.source.monotonic_us
         take, answer = reducer.start()
         newest = Timestamp(0)
         examined = 0
-        is_cacheable = reducer.rows_max == PAGE_ROWS_MAX
+        read = self._last_page if reverse else self._first_page
         while True:
-            page = cache.at(start, end, at) if is_cacheable else None
-            if page is not None:
-                rows = page.rows
-                reached = page.end
-                newest = max(newest, page.newest)
-            else:
-                scanned = scanner.page(start, cache.boundary(start, end), reducer.rows_max)
-                rows = scanned.rows
-                reached = scanned.end
-                newest = max(newest, Timestamp(scanned.newest))
-                # The last page is not cached, or short spans would fill the cache with small pages.
-                if is_cacheable and reached < end and scanned.is_current:
-                    page = cache.keep(start, reached, Timestamp(scanned.newest), rows, self._lru)
+            page = read(scanner, start, end, at, reducer.rows_max)
+            newest = max(newest, Timestamp(page.newest))
             examined += PAGE_ROWS_MAX
-            start = reached
             try:
-                size = take(rows, DecodedColumns() if page is None else page.decoded)
+                if reverse:
+                    end = page.start
+                    size = take(join_rows(rows_apart(page.rows)[::-1]), DecodedColumns())
+                else:
+                    start = page.end
+                    size = take(page.rows, page.decoded if isinstance(page, Page) else DecodedColumns())
             finally:
-                if page is not None:
+                if isinstance(page, Page):
                     self._lru.use(page)
             if start >= end:
                 return mvcc.ScanPage([(b"", answer())], newest, None, examined)
             if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= deadline_us:
-                return mvcc.ScanPage([(b"", answer())], newest, start, examined)
+                return mvcc.ScanPage([(b"", answer())], newest, end if reverse else start, examined)
+
+    def _first_page(
+        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, rows_max: int
+    ) -> Page | mvcc.JoinedPage:
+        cache = self.state.pages
+        is_cacheable = rows_max == PAGE_ROWS_MAX
+        if is_cacheable and (page := cache.at(start, end, at)) is not None:
+            return page
+        scanned = scanner.page(start, cache.boundary(start, end), rows_max)
+        # The last page is not cached, or short spans would fill the cache with small pages.
+        return self._keep(scanned) if is_cacheable and scanned.end < end else scanned
+
+    def _last_page(
+        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, rows_max: int
+    ) -> Page | mvcc.JoinedPage:
+        cache = self.state.pages
+        is_cacheable = rows_max == PAGE_ROWS_MAX
+        if is_cacheable and (page := cache.ending_at(start, end, at)) is not None:
+            return page
+        boundary = cache.boundary_before(start, end)
+        scanned = scanner.page(boundary, end, rows_max, reverse=True)
+        # Only a full page is cached, or each row that is appended to an index would leave a page of one row.
+        is_full = scanned.start > boundary or count_rows(scanned.rows) == rows_max
+        return self._keep(scanned) if is_cacheable and is_full else scanned
+
+    def _keep(self, page: mvcc.JoinedPage) -> Page | mvcc.JoinedPage:
+        """Add a page to the cache if its rows are still current, and return the cached page or else the given one."""
+        if not page.is_current:
+            return page
+        return (
+            self.state.pages.keep(page.start, page.end, Timestamp(page.newest), page.rows, self._lru) or page
+        )
 
     def history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
         """Return one page of the row versions that were written in `period`, for keys below `end`.

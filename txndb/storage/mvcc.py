@@ -68,7 +68,7 @@ Take = Callable[[bytes, DecodedColumns], int]
 """The callback that feeds one page of a scan to a `ScanReducer`, and returns an upper bound on the result's size so
 far.
 
-Its arguments are the page's rows in key order, packed into one byte string by `txndb.encoding.rows.join_rows`, and a
+Its arguments are the page's rows in scan order, packed into one byte string by `txndb.encoding.rows.join_rows`, and a
 cache of the columns already decoded from them.
 """
 
@@ -227,11 +227,12 @@ def _look_up_all(
 class JoinedPage(msgspec.Struct, gc=False):
     """The values of one page of visible rows, packed into one byte string by `txndb.encoding.rows.join_rows`.
 
-    The page covers the keys before `end`. `newest` is an upper bound on the timestamps of the visible versions,
+    The page covers the keys in [start, end). `newest` is an upper bound on the timestamps of the visible versions,
     including tombstones.
     """
 
     rows: bytes
+    start: bytes
     end: bytes
     newest: int
     is_current: bool
@@ -312,17 +313,20 @@ class Scanner:
             resume = key + b"\x00" if key + b"\x00" < end else None
         return ScanPage(rows, max(timestamp_of(newest), self._deleted_ts), resume, examined)
 
-    def page(self, start: bytes, end: bytes, keys_max: int = PAGE_ROWS_MAX) -> JoinedPage:
+    def page(
+        self, start: bytes, end: bytes, keys_max: int = PAGE_ROWS_MAX, *, reverse: bool = False
+    ) -> JoinedPage:
         """Return the values of the first visible rows of [start, end), packed into one byte string.
 
-        The page ends after examining `keys_max` keys, or at about `SCAN_PAGE_BYTES_MAX` bytes.
+        The page ends after examining `keys_max` keys, or at about `SCAN_PAGE_BYTES_MAX` bytes. With `reverse`, it has
+        the last rows of the span, but still in ascending order.
         """
         stamp = self._stamp
         values: list[bytes] = []
         newest = _NO_VERSION
         size = 0
         used_history = self._deleted is None
-        for examined, (live_key, candidate) in enumerate(self._entries(start, end, reverse=False), 1):
+        for examined, (live_key, candidate) in enumerate(self._entries(start, end, reverse=reverse), 1):
             entry = candidate
             if entry < stamp:
                 entry = self._look_up(live_key)
@@ -333,10 +337,14 @@ class Scanner:
                 values.append(stored if stored[0] else stored[1:])
                 size += len(stored)
             if examined >= keys_max or size >= SCAN_PAGE_BYTES_MAX:
-                end = user_key(live_key) + b"\x00"
+                if reverse:
+                    start = user_key(live_key)
+                else:
+                    end = user_key(live_key) + b"\x00"
                 break
         return JoinedPage(
-            join_rows(values),
+            join_rows(values[::-1] if reverse else values),
+            start,
             end,
             max(timestamp_of(newest), self._deleted_ts),
             is_current=self._is_current or not used_history,

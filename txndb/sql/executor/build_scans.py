@@ -28,7 +28,7 @@ from txndb.sql.executor.operators.scan import (
 )
 from txndb.sql.executor.pushdown import ROW_BYTES_MIN, Columns, Groups, Nearest
 from txndb.sql.executor.pushdown import Rows as AllRows
-from txndb.sql.executor.scan_spec import Program, can_express, make_program
+from txndb.sql.executor.scan_spec import ALL_PAGES, Program, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
@@ -226,9 +226,13 @@ class ScanBuilder:
         program = pages = None
         if early and not node.point and (outer is None or limited or node.limit or lock):
             program = make_program(table, index, entries.layout, early, self.gen(None))
-        if not (node.point or node.reverse or lock or outer or self.has_short_spans):
+        if not (node.point or lock or outer or self.has_short_spans):
             pushed = early if program is not None else ()
-            pages = make_program(table, index, entries.layout, pushed, self.gen(None), AllRows())
+            pages = (
+                make_program(table, index, entries.layout, pushed, self.gen(None), AllRows())
+                if pushed
+                else ALL_PAGES
+            )
         keep = self._filter(entries, early) if program is None else None
         return SpanScan(
             BoundsCode(index, node.bounds, self.gen(outer)),

@@ -11,8 +11,10 @@ Invariants:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
+from functools import partial
 from itertools import compress
 from typing import Any, Final
 
@@ -169,7 +171,7 @@ def compile_reducer(
     """
     form, *rest = answer
     if form == "rows" and not conditions:
-        return lambda p: ScanReducer(_all_rows)
+        return lambda p: ScanReducer(partial(_all_rows, *p))
     keys = [read(key) for key in rest[0]] if form == "groups" else []
     calls = [_aggregate(name, list(map(read, args))) for name, *args in rest[1]] if form == "groups" else []
     source = _Source(kinds, missing)
@@ -235,15 +237,17 @@ class _Source:
         return f"[{self.gen.condition(conditions)} {self.loop()}]"
 
 
-def _all_rows() -> tuple[Take, Callable[[], bytes]]:
+def _all_rows(wanted: int = sys.maxsize) -> tuple[Take, Callable[[], bytes]]:
+    """Collect whole pages. The response counts as full once it has `wanted` rows."""
     pages: list[bytes] = []
     size = 0
 
     def take(page: bytes, _: DecodedColumns) -> int:
-        nonlocal size
+        nonlocal size, wanted
         pages.append(page)
         size += max(len(page), ROW_BYTES_MIN * count_rows(page))
-        return size
+        wanted -= count_rows(page)
+        return size if wanted > 0 else sys.maxsize
 
     return take, lambda: join_pages(pages)
 

@@ -102,6 +102,11 @@ class Program(msgspec.Struct, frozen=True):
         return self.encode(p, ctx, *last)
 
 
+_UNFILTERED: Final = _encode([[], [], [], ["rows"]])
+ALL_PAGES: Final = Program(lambda p, ctx: _encode([_UNFILTERED, [], []]), Since.PUSHDOWN)
+"""The program that asks for the unfiltered pages of any index."""
+
+
 def can_express(expr: Expr, layout: dict[int, int]) -> bool:
     """Whether a filter can be part of a program that asks for columns."""
     if not _is_small([expr]):
@@ -165,6 +170,11 @@ def make_program(
         return found
 
     return Program(program, _SINCE.get(type(answer), writer.since))
+
+
+def first_rows_program(count: int) -> bytes:
+    """Return the program that asks for unfiltered pages, with about `count` rows in each response."""
+    return _encode([_UNFILTERED, ["int"], [count]])
 
 
 def _is_small(exprs: list[Expr]) -> bool:

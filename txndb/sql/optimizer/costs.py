@@ -23,11 +23,7 @@ ENTRY: Final = 0.4
 """Stepping over a row or an index entry in a scan."""
 BYTE: Final = 0.003
 LOCKED_ENTRY: Final = 4.0
-"""The extra cost per entry of a locking scan, which receives entries one by one instead of in whole pages.
-
-A backward scan has the same overhead but is not charged for it, because the alternative is a sort, which delays the
-first row and holds all rows in memory.
-"""
+"""The extra cost per entry of a locking scan, which receives entries one by one instead of in whole pages."""
 MERGED_ENTRY: Final = 2.0
 """The extra cost of an entry in an ordered scan of a hash-sharded index."""
 FETCH: Final = 10.0

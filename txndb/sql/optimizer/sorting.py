@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -113,12 +114,24 @@ def _ordered_children(below: ph.Physical, key_count: int) -> Sequence[ph.Physica
 def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wanted) -> ph.Physical:
     """Plan the input for the fraction of its rows that the limit lets through."""
     bounds = tuple(bound for bound in (node.limit, node.offset) if bound is not None)
+    # This estimate comes first, because it may show that the plan is only a draft.
+    count = (
+        inf
+        if node.limit is None
+        else context.estimator.values.estimate(bounds, _rows_read, LIMIT_DEFAULT, 1.0)
+    )
     rows = choose(node.input, ALL_ROWS).rows
-    count = rows
-    if node.limit is not None:
-        count = min(rows, context.estimator.values.estimate(bounds, _rows_read, LIMIT_DEFAULT, 1.0))
+    count = min(rows, count)
     inner = Wanted(wanted.order if has_own_order(node.input) else (), count / rows * wanted.fraction)
     below = choose(node.input, inner)
+    if node.limit is not None and node.offset is not None:
+        returned = context.estimator.values.estimate((node.limit,), _rows_read, LIMIT_DEFAULT, 1.0)
+        without_offset = replace(inner, fraction=min(count, returned) / rows * wanted.fraction)
+        skipper = choose(node.input, without_offset)
+        if _skips_entries(skipper) and without_offset.cost_of(skipper) + count * costs.ENTRY < inner.cost_of(
+            below
+        ):
+            below = skipper
     if node.limit is not None and not any(map(is_volatile, bounds)):  # each operator evaluates them again
         if isinstance(sort := node.input, lo.Sort) and (search := nearest_search(sort, bounds)):
             below = sort_rows(context, choose(sort.input, Wanted(nearest=search)), sort.items, inner.fraction)
@@ -129,6 +142,13 @@ def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wa
         limited = ph.LimitRows(limit=node.limit, offset=node.offset, **above(below.input, **estimates))
         return replace(below, input=limited, **estimates)
     return ph.LimitRows(limit=node.limit, offset=node.offset, **above(below, **estimates))
+
+
+def _skips_entries(plan: ph.Physical) -> bool:
+    """Whether an OFFSET above the plan passes over index entries without fetching their rows."""
+    if isinstance(plan, ph.ProjectRows) and not has_side_effects(plan.exprs):
+        plan = plan.input
+    return isinstance(plan, ph.IndexScan) and not (plan.filters or plan.lock or plan.wait_policy)
 
 
 def _rows_read(limit: Datum, offset: Datum = None) -> float:

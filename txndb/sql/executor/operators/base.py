@@ -52,12 +52,21 @@ class Operator(Struct, eq=False):
             yield rows[at : at + PAUSE_ROWS]
             await x.yield_to_loop(0)
 
-    async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+    def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         """Yield the rows in batches, without the first `skip`."""
-        async for batch in self.batches(x):
-            if skip < len(batch):
-                yield batch[skip:] if skip else batch
-            skip = max(0, skip - len(batch))
+        return skipping(self.batches(x), skip)
+
+
+def skipping(batches: AsyncIterator[Rows], skip: int) -> AsyncIterator[Rows]:
+    """Return the batches without their first `skip` rows."""
+    return _without_first(batches, skip) if skip else batches
+
+
+async def _without_first(batches: AsyncIterator[Rows], skip: int) -> AsyncIterator[Rows]:
+    async for batch in batches:
+        if skip < len(batch):
+            yield batch[skip:] if skip else batch
+        skip = max(0, skip - len(batch))
 
 
 async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:

@@ -16,21 +16,22 @@ from typing import Final, TypeVar
 from msgspec import field
 
 from txndb.datum import Datum
-from txndb.encoding.rows import join_pages, join_rows
+from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.errors import SqlError
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows, check_bound
+from txndb.sql.executor.operators.base import Operator, Rows, check_bound, skipping
 from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
-from txndb.sql.executor.scan_spec import Program
+from txndb.sql.executor.scan_spec import Program, first_rows_program
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.coordinator import Transaction
 from txndb.txn.upgrades import UpgradeHistory
+from txndb.versions import Since
 
 T = TypeVar("T")
 Values = Callable[[Row, Sequence[Datum], EvalContext], Row]
@@ -44,6 +45,10 @@ GET_BYTES: Final = 8 * BATCH_BYTES
 FIRST_ROWS: Final = 32
 """A scan that may stop early first asks for this many entries, and then for GROWTH times as many each time."""
 GROWTH: Final = 4
+PAGED_ROWS_MIN: Final = 128
+"""A scan that needs at least this many entries reads whole pages, which leaseholders cache."""
+_RESPONSES_MAX: Final = 1 << 30
+"""A scan's limit counts a response of whole pages as one row. This limit only keeps the scan from reading ahead."""
 
 
 class Fetcher:
@@ -169,26 +174,61 @@ class SpanScan(Operator):
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.read(x, (), self.wanted(x), self.stops_early)
 
+    def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        # OFFSET also locks the rows that it skips.
+        if self.filters_here or (self.table or self.entries).lock:
+            return super().after(x, skip)
+        return self.read(x, (), self.wanted(x), self.stops_early, skip=skip)
+
     async def read(
-        self, x: ExecContext, outer: Row, left: int | None, stops_early: bool
+        self, x: ExecContext, outer: Row, left: int | None, stops_early: bool, *, skip: int = 0
     ) -> AsyncIterator[Rows]:
         """Yield the scan's rows: at most `left`, or all if that is None. In a lookup join, `outer` is the current left
-        row.
+        row. The first `skip` entries count toward `left`, but their rows are neither fetched nor yielded.
         """
-        if left == 0:
+        if left is not None and left <= skip:
             return
         size = left or FIRST_ROWS * stops_early
         if left and self.filters_here:
             size = max(2 * left, FIRST_ROWS)
         exact = bool(left) and not self.filters_here
-        scan = self._merged if self.merges else self._scanned
-        found = self._points(x, outer) if self.point else scan(x, outer, size, exact)
+        if self.point:
+            found = skipping(self._points(x, outer), skip)
+        elif exact and size >= PAGED_ROWS_MIN and (span := self._paged_span(x, outer)):
+            found = self._sliced(x, span, skip, size)
+        else:
+            scan = self._merged if self.merges else self._scanned
+            found = skipping(scan(x, outer, size, exact), skip)
+        if left is not None:
+            left -= skip
         async for rows in found if self.table is None else self._fetched(x, self.table, found):
             if left is not None:
                 rows = rows[:left]
                 left -= len(rows)
             yield rows
             if left == 0:
+                return
+
+    def _paged_span(self, x: ExecContext, outer: Row) -> Span | None:
+        """Return the scan's only span, if it has no filter and can be read in whole pages despite its limit."""
+        if self.pages is None or self.program is not None or not self.bounds.is_single:
+            return None
+        spans = self.bounds.listed(outer, x)
+        return spans[0] if spans and _is_snapshot_span(x, spans) else None
+
+    async def _sliced(self, x: ExecContext, span: Span, first: int, end: int) -> AsyncIterator[Rows]:
+        """Yield the entries of a span whose numbers are in [first, end). The others are not decoded."""
+        options = ScanOptions(
+            limit=_RESPONSES_MAX, reverse=self.reverse, program=first_rows_program(min(end, _RESPONSES_MAX))
+        )
+        async for _, pairs in scan_spans(x, [span], options):
+            page = join_pages([page for _, page in pairs])
+            count = count_rows(page)
+            if first < count:
+                yield self.entries.decode_page(join_rows(rows_apart(page)[first:end]))
+            first = max(0, first - count)
+            end -= count
+            if end <= 0:
                 return
 
     async def _fetched(
@@ -245,9 +285,11 @@ class SpanScan(Operator):
 
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
         """Yield pages of concatenated index entries, with up to `limit` entries of each span."""
-        pages = self.pages
+        pages = self.pages if not self.reverse or _is_snapshot_span(x, spans) else None
         if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1], pages.since):
-            async for _, pairs in scan_spans(x, spans, ScanOptions(program=pages(x.params, x.env))):
+            async for _, pairs in scan_spans(
+                x, spans, ScanOptions(reverse=self.reverse, program=pages(x.params, x.env))
+            ):
                 yield join_pages([page for _, page in pairs])
         else:
             async for _, pairs in self.pairs(x, spans, limit):
@@ -263,12 +305,24 @@ class SpanScan(Operator):
         return ScanOptions(self.entries.lock, limit, self.reverse, program)
 
 
+def _is_snapshot_span(x: ExecContext, spans: list[Span]) -> bool:
+    """Whether `spans` is one span whose pages can be read in either direction, without locking unneeded rows."""
+    return (
+        len(spans) == 1
+        and x.view.can_push_down(*spans[0], Since.LIMITED_PAGES)
+        and x.view.snapshot_of(*spans[0]) is not None
+    )
+
+
 class ShortScan(Operator):
     """A fast path for reading a few entries of one span. It falls back to `scan` if there are more than FIRST_ROWS."""
 
     scan: SpanScan
     expects_few: bool
     """Whether the planner expects few entries in the span. If not, the fast path applies only under a small LIMIT."""
+
+    def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        return self.scan.after(x, skip)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         scan = self.scan
