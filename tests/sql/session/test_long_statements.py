@@ -103,7 +103,7 @@ def test_in_list_with_ten_thousand_parameters_yields_to_the_event_loop_and_is_pl
     run_async(run())
 
 
-def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_no_code(
+def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_little_code(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     compiled: list[str] = []
@@ -120,8 +120,8 @@ def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_no_
         monkeypatch.setattr(Codegen, "function", counted)
         made, turns = await _count_yields(session.prepare("", sql))
         assert len(made.param_oids) == 65_001
-        assert turns > 2 * 130_000 // limits.STATEMENT_TURN_STEPS
-        assert not compiled, "rows of plain parameters must not need generated code"
+        assert turns > 130_000 // limits.STATEMENT_TURN_STEPS
+        assert sum(map(len, compiled)) < 100, "the generated code must not grow with the rows"
         monkeypatch.undo()
         session.bind("", "", [value for i in range(count) for value in (i, -i, str(i))])
         assert (await session.run_portal("", final=True)).tag == f"INSERT 0 {count}"

@@ -19,9 +19,9 @@ Removals = tuple[tuple[int, int], ...]
 """For each comment, the position of the space that replaced it, and how many characters shorter the text became."""
 
 _UP_TO_COMMENT: Final = re.compile(
-    rf"""(?>[^-/'"$]++|-(?!-)|/(?!\*)|\$[0-9]|'[^'\\]*+'|"[^"]*+")*+(?P<comment>{LINE_COMMENT}|/\*|\Z)"""
+    rf"""(?>[^-/'"$]++|-(?!-)|/(?!\*)|\$[0-9]|'(?>[^'\\]++|\\[^'])*+'|"[^"]*+")*+(?P<comment>{LINE_COMMENT}|/\*|\Z)"""
 )
-"""This fails at a dollar quote and at a string with a backslash, whose ends only the tokenizer can find."""
+"""This fails at a dollar quote and at a backslash before a quote, which need the tokenizer."""
 _ONE_STATEMENT: Final = re.compile(
     rf"{SPACE}*+(?:select|insert|update|delete|merge|values|with|begin|start|commit|rollback|savepoint|release|set)\b"
     rf"""(?>[^;'"]++|'[^']*+'(?!{SPACE}++')|"[^"]*+")*+;?{SPACE}*+""",
@@ -35,7 +35,7 @@ def remove_comments(sql: str) -> tuple[str, Removals]:
     if len(sql) > TEXT_CHARS_MAX or sql.count("/*") + sql.count("--") > COMMENTS_MAX:
         return sql, ()
     pieces = []
-    removals = []
+    removals: list[tuple[int, int]] = []
     length = 0
     at: int | None = 0
     while at is not None and (match := _UP_TO_COMMENT.match(sql, at)):

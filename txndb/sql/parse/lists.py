@@ -71,7 +71,7 @@ _PARAMETER: Final = re.compile(rf"\$(?<!{IN_WORD}\$)([0-9]++)")
 _QUOTES: Final = re.compile(_QUOTED)
 _IN_WORD: Final = re.compile(IN_WORD)
 _NOT_SCALAR: Final = re.compile(rf"\b(?:select|values|table)\b|\.{SPACE}*+\*|\]\Z", re.IGNORECASE)
-_TOKEN: Final = re.compile(rf"{STRING_PART}|\w+|(?s:.)|")
+_TOKEN: Final = re.compile(rf"{STRING_PART}|\w+|(?s:.)")
 
 
 class RowList(NamedTuple):
@@ -115,7 +115,12 @@ class Folded(msgspec.Struct, frozen=True):
         return values
 
     def unfolded_position(self, position: int) -> int:
-        """Return the position in the unfolded text of the token at `position`, for an error during execution."""
+        """Return the position in the unfolded text of the token at `position`, for an error during execution.
+
+        The unfolded text counts as following the folded one, so that an error can point at a row that was folded away.
+        """
+        if position > len(self.text):
+            return position - len(self.text)
         token = _TOKEN.match(self.text, position - 1)
         assert token is not None
         at = -1
@@ -224,6 +229,7 @@ class _Folder:
         first = at = len(self._slots)
         for text in texts:
             count = text.count(_MARK)
+            yield_point(1 + count)
             forms.append((text, tuple(self._param_oids[at : at + count])))
             at += count
         patterns = _patterns_of(list(dict.fromkeys(forms))) if at > first else None
@@ -240,8 +246,8 @@ class _Folder:
             places[text, oids] = number, slice(len(self._oids), len(self._oids) + len(oids))
             self._write(f", {text}" if number else text, oids, [_NULL] * len(oids))
         for form in forms:
-            yield_point()
             pattern, sources = patterns[form]
+            yield_point(1 + len(sources))
             number, slots = places[pattern]
             first = len(self._slots)
             rows.append((number, slots, [source if source < 0 else first + source for source in sources]))

@@ -97,10 +97,12 @@ class Normalized(NamedTuple):
         return position - shift if position else 0
 
 
+_ESCAPED_STRING: Final = rf"[eE]'(?>[^'\\]++|\\\\|'')*+'(?!{CONTINUATION})"
+"""An escape string as libpq writes it, in which only quotes and backslashes are escaped."""
 _TOKEN: Final = re.compile(
     rf"""{SPACES_AND_LINE_COMMENTS}(?:
       ({WORD})(?!'|&['"]|\.[0-9])                           # 1 word that would not merge with a parameter
-    | ({STRING_PART})                                       # 2 string
+    | ({STRING_PART}|{_ESCAPED_STRING})                     # 2 string
     | ({NUMBER})(?!{IN_WORD})                               # 3 number
     | ([(),;\[])                                            # 4 punctuation
     | \$([0-9]+)                                            # 5 parameter
@@ -287,7 +289,7 @@ class _Scan:
         if group == 2:
             if _JOINED_TO_STRING.match(self.sql, end):
                 return end  # the string continues, or the next word would merge with the parameter: 'a'1, $11
-            text = found[2][1:-1]
+            text = found[2][1:-1] if found[2][0] == "'" else found[2][2:-1].replace("\\\\", "\\")
             literal = Lifted("unknown", text.replace("''", "'") if "''" in text else text, start + 1, end)
         else:
             kind, numeric = _number(found[3])

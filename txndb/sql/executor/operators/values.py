@@ -31,7 +31,7 @@ class FoldedRows(Operator):
     def _evaluate(self, parameters: Sequence[Datum], env: EvalContext) -> Iterator[Row]:
         filled = list(parameters)
         for pattern, slots, values in parameters[self.slot]:
-            yield_point()
+            yield_point(1 + len(values))
             filled[slots] = values
             yield self.patterns[pattern]((), filled, env)
 

@@ -125,7 +125,6 @@ class Source(msgspec.Struct, eq=False):
                     try:
                         value = types.parse_text(type_, value, env)
                     except TxndbError as error:
-                        self.unfold()
                         error.position = self.placeholder_position(i)
                         raise
             values.append(value)
@@ -232,7 +231,7 @@ class Source(msgspec.Struct, eq=False):
         for number, literal in enumerate(self.normalized.literals):
             position: int = literal.pos + shift
             if number == index:
-                return position
+                return position if self.folded is None else len(self.text) + position
             width = len(str(self.normalized.first + number)) + 1
             shift += width - (literal.end - literal.pos + 1)
         return 0
