@@ -59,7 +59,7 @@ def test_read_committed_retry_reevaluates_the_subquery_of_a_view():
 @pytest.mark.parametrize("query", ["SELECT k", "SELECT count(*)", "DELETE"])
 def test_an_internal_error_in_a_pushed_down_filter_fails_only_its_statement(query, monkeypatch):
     world = leased()
-    monkeypatch.setattr(codegen, "source_namespace", lambda: {"int4_div": None})
+    monkeypatch.setattr(codegen, "_GLOBALS", {"int4_div": None})
     with pytest.raises(TxndbError) as raised:
         world.at(2, f"{query} FROM t WHERE 1 / v > 0")
     assert raised.value.code == "XX000"

@@ -561,9 +561,7 @@ class PgConnection:
         cursor = self._session.cursor(name) if name else None
         if cursor is not None and (found is None or found[0].prepared.columns is not cursor.columns):
             self._portals.pop(name, None)  # CLOSE has ended the earlier portal of this name.
-            return self._server.codecs.shape(
-                f"CURSOR {name}", cursor.columns, (int(cursor.binary),), self._session
-            )
+            return self._server.codecs.shape(cursor.columns, (int(cursor.binary),), self._session)
         if found is None:
             raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{name}" does not exist')
         return found[0].shape(found[1], self._session)
@@ -686,9 +684,7 @@ class PgConnection:
                 columns = result.columns
                 shape = None
                 if columns is not None:
-                    shape = self._server.codecs.shape(
-                        message.sql, columns, (1,) if result.binary else (), session
-                    )
+                    shape = self._server.codecs.shape(columns, (1,) if result.binary else (), session)
                     self._out.append(shape.description)
                 await self._send(result, shape)
                 answered = -1

@@ -50,7 +50,6 @@ class FastPath:
         self._statements = statements
         self._portals = portals
         self._finish = finish
-        self._sql = ""
         self._message_count = 0
         """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
@@ -66,7 +65,6 @@ class FastPath:
             params = self._read_bind(first) if session.can_batch(first.statement) else None
             started = params is not None and session.submit(params, self._on_done)
         elif type(first) is frontend.Query:
-            self._sql = first.sql
             self._message_count = 1
             self._max_rows = 0
             started = session.can_batch_query(first.sql) and session.submit((), self._on_done)
@@ -88,7 +86,6 @@ class FastPath:
             running = session.query_in_block(first.sql)
             if running is not None:
                 queue.popleft()
-                self._sql = first.sql
                 self._message_count = 1
             return running
         if type(first) is not frontend.Bind or not session.can_run_in_block(first.statement):
@@ -144,7 +141,7 @@ class FastPath:
             return self._shape
         if result.columns is None:
             return None
-        shape = self._codecs.shape(self._sql, result.columns, (), self._session)
+        shape = self._codecs.shape(result.columns, (), self._session)
         self._stream.out.append(shape.description)
         return shape
 

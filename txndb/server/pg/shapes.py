@@ -1,8 +1,7 @@
 """Caches the encoders of results and the decoders of parameters, so that they are not rebuilt for every execution.
 
 A `Shape` holds a result's RowDescription message and the function that encodes its rows. Both depend only on the
-columns, not on the rows. Shapes are cached by SQL text, and each hit is compared with the statement's current columns,
-so a statement never gets a stale shape after its table has changed.
+columns, not on the rows. Statements with the same result columns share a shape.
 
 Invariants:
 1. Both caches hold at most CACHE_ENTRIES_MAX entries. A full cache is cleared, which only costs rebuilding.
@@ -14,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from typing import Final
 
 from txndb.datum import Datum
@@ -56,14 +55,6 @@ class Shape:
             ) from error
 
 
-class _Entry:
-    __slots__ = ("columns", "shapes")
-
-    def __init__(self, columns: Sequence[ColumnInfo]) -> None:
-        self.columns = columns
-        self.shapes: dict[tuple[tuple[int, ...], str, str, object], Shape] = {}
-
-
 def _has_structure(column: ColumnInfo) -> bool:
     type_ = find_type(column.type_oid)
     return type_ is not None and (bool(type_.element) or type_.oid in (HSTORE.oid, RECORD.oid))
@@ -88,11 +79,11 @@ def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
 class CodecCache:
     """A server's caches of row encoders (`Shape`) and parameter decoders, which all its connections share."""
 
-    __slots__ = ("_decoders", "_entries", "_types")
+    __slots__ = ("_decoders", "_shapes", "_types")
 
     def __init__(self, types: TypeIO) -> None:
         self._types = types
-        self._entries: dict[str, _Entry] = {}
+        self._shapes: dict[Hashable, Shape] = {}
         self._decoders: dict[
             tuple[Sequence[int], tuple[int, ...], str, str, object], tuple[Decoder, ...]
         ] = {}
@@ -101,28 +92,17 @@ class CodecCache:
         """Return whether the text form of any of these types depends on the session's catalog, as an enum's does."""
         return any(map(self._types.bound, oids))
 
-    def shape(
-        self, sql: str, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session
-    ) -> Shape:
-        """Return the RowDescription and row encoder for these columns and format codes, cached under the SQL text
-        `sql`.
-        """
+    def shape(self, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session) -> Shape:
+        """Return the RowDescription and row encoder for these columns and format codes."""
         parameters = session.parameters
-        time_zone = parameters["TimeZone"]
-        client_encoding = parameters["client_encoding"]
-        entry = self._entries.get(sql)
-        if entry is None or (entry.columns is not columns and entry.columns != columns):
-            if len(self._entries) >= CACHE_ENTRIES_MAX:
-                self._entries.clear()
-            entry = self._entries[sql] = _Entry(columns)
-        key = (formats, time_zone, client_encoding, session.env.styles)
-        shape = entry.shapes.get(key)
+        key = (*columns, formats, parameters["TimeZone"], parameters["client_encoding"], session.env.styles)
+        shape = self._shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
             if not shape.reads_names:
-                if len(entry.shapes) >= CACHE_ENTRIES_MAX:
-                    entry.shapes.clear()
-                entry.shapes[key] = shape
+                if len(self._shapes) >= CACHE_ENTRIES_MAX:
+                    self._shapes.clear()
+                self._shapes[key] = shape
         return shape
 
     def _make(self, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session) -> Shape:

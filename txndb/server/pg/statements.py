@@ -32,12 +32,10 @@ class Statement:
         "parse",
         "prepared",
         "reads_names",
-        "sql",
     )
 
     def __init__(self, parse: frontend.Parse, prepared: PreparedStatement, codecs: CodecCache) -> None:
         self.parse = parse
-        self.sql = parse.sql
         self.prepared = prepared
         self.reads_names = codecs.any_reads_names(prepared.param_oids)
         """Whether decoding a parameter needs the catalog, as an enum does."""
@@ -70,6 +68,6 @@ class Statement:
             return None
         key = formats, session.settings_version, columns
         if key != self._shape_key:
-            self._shape = self._codecs.shape(self.sql, columns, formats, session)
+            self._shape = self._codecs.shape(columns, formats, session)
             self._shape_key = None if self._shape.reads_names else key
         return self._shape

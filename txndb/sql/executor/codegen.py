@@ -39,6 +39,7 @@ from txndb.sql.large_values import (
     paced,
     pause,
 )
+from txndb.sql.parse.keywords import words
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
@@ -124,6 +125,12 @@ _STRUCTURED_OIDS: Final = (
 )
 _LONG_RUNNING: Final = ("repeat", "lpad", "rpad", "replace", "format", "initcap", "encode", "decode")
 """The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
+_READ_ONLY_SETTINGS: Final = words(
+    """date_trunc to_char to_json to_jsonb json_build_array json_build_object jsonb_build_array jsonb_build_object
+    to_tsquery plainto_tsquery phraseto_tsquery websearch_to_tsquery"""
+)
+"""Functions that need the session only for settings such as the time zone."""
+_GLOBALS: Final = dict(source_namespace())
 _SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
 
 
@@ -142,7 +149,7 @@ class Codegen:
         """
         self.param_count = param_count
         self.nonnull = nonnull
-        self.namespace: dict[str, Any] = dict(source_namespace())
+        self.namespace: dict[str, Any] = _GLOBALS.copy()
         self.preamble: list[str] = []
         self._params: dict[int, str] = {}
         self._hoisted: dict[tuple[str | int, ...], list[tuple[Expr, str]]] = {}
@@ -635,7 +642,9 @@ def is_invariant(expr: Expr) -> bool:
 def _is_pure(call: Call) -> bool:
     if call.needs == "session":  # only the time zone or the styles are read
         return (
-            (call.operator or call.cast) and call.volatility != "v" and not isinstance(call.fn, RoutineCall)
+            (call.operator or call.cast or call.name in _READ_ONLY_SETTINGS)
+            and call.volatility != "v"
+            and not isinstance(call.fn, RoutineCall)
         )
     return call.volatility != "v"
 
@@ -800,6 +809,9 @@ def batch_filter(gen: Codegen, conditions: Sequence[Expr]) -> Batch:
 
 def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> Batch:
     """Compile `(rows, p, ctx) -> tuples`, which evaluates the expressions for each row that meets the conditions."""
+    if not conditions and len(exprs) > 1 and all(type(e) is Col and e.id in gen.layout for e in exprs):
+        pick = itemgetter(*[gen.layout[e.id] for e in exprs if isinstance(e, Col)])
+        return lambda rows, p, ctx: list(map(pick, rows))
     items = gen.items(exprs)
     tail = f" if {gen.condition(conditions)}" if conditions else ""
     made: Batch = gen.function("rows, p, ctx", f"[({items}) for r in rows{tail}]")

@@ -62,11 +62,25 @@ SHORT_ROWS: Final = 10
 """A query with a constant LIMIT of at most this counts as short: its result is held in memory, however wide it is."""
 
 
+class _Draft(Operator):
+    """The operator of a query that was not compiled, because each execution runs a custom plan."""
+
+    async def collect(self, x: ExecContext) -> Rows:
+        raise InternalError("the draft of a plan was run instead of a custom plan")
+
+
 class Executable:
     """A compiled plan."""
 
     inputs: CacheInputs
     """The catalog entries that planning read, set by the planner. The cached plan is valid while they are unchanged."""
+    operator: Operator | ModifyTable = _Draft()
+    changes: Sequence[tuple[int, ModifyTable]] = ()
+    shares_rows = False
+    handles_large_values = False
+    """Whether the plan has yield points that it reaches only with large values or many rows."""
+    may_wait = False
+    """Whether the plan must run through `sql.bridge`, because it calls a function that waits or has yield points."""
 
     def __init__(
         self,
@@ -94,27 +108,9 @@ class Executable:
         self.may_be_long = self.read_only and self._has_many_rows
         """Whether a query may return too many rows to hold in memory."""
         self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
-        builder = builder or Builder(catalog, len(plan.param_types))
-        builder.effects = Effects(plan)
-        builder.parents_of = parents_to_prefetch
-        steps_before = steps_taken()
-        requirements_before = requirement_count()
-        root = plan.root
-        self.operator: Operator | ModifyTable
-        if isinstance(root, Physical):
-            self.operator = builder.root(root)
-        else:
-            self.operator = ModifyTable(builder, root, plan.calls)
-        self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
-        self.shares_rows = builder.shares_rows
-        is_large = steps_taken() - steps_before > FUNCTION_NODES
-        self.handles_large_values = requirement_count() > requirements_before
-        """Whether the plan has yield points that it reaches only with large values or many rows."""
-        self.may_wait = plan.has_effects or is_large or self.handles_large_values
-        """Whether the plan must run through `sql.bridge`, because it calls a function that waits or has yield points.
-        """
-        self.is_by_key = not is_large and is_by_key(plan, catalog)
+        self.is_by_key = is_by_key(plan, catalog)
         """Whether the statement may share a transaction with statements of other sessions (see `by_key`)."""
+        root = plan.root
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
         """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
         self.read_first_runs = 0
@@ -123,6 +119,26 @@ class Executable:
 
         At 0 it skips that read, and assumes that the keys are absent.
         """
+        # A query that always runs as a custom plan needs no operators. Those of DML record catalog dependencies.
+        if not self.read_only or plan.choices is None or plan.choices.generic_signature is not None:
+            self._build(builder or Builder(catalog, len(plan.param_types)))
+
+    def _build(self, builder: Builder) -> None:
+        plan = self.plan
+        builder.effects = Effects(plan)
+        builder.parents_of = parents_to_prefetch
+        steps_before = steps_taken()
+        requirements_before = requirement_count()
+        if isinstance(plan.root, Physical):
+            self.operator = builder.root(plan.root)
+        else:
+            self.operator = ModifyTable(builder, plan.root, plan.calls)
+        self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
+        self.shares_rows = builder.shares_rows
+        is_large = steps_taken() - steps_before > FUNCTION_NODES
+        self.handles_large_values = requirement_count() > requirements_before
+        self.may_wait = plan.has_effects or is_large or self.handles_large_values
+        self.is_by_key &= not is_large
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
         """Return the run-time parameter list: `values`, then empty places for the outer columns of correlated
@@ -206,9 +222,10 @@ class Executable:
         if self.changes or not (self.may_be_long or self.calls):
             rows = list(islice((await self.run(x))[1], count))
         else:
-            operator = (await self.for_execution(x)).operator
+            chosen = await self.for_execution(x)
+            operator = chosen.operator
             assert isinstance(operator, Operator)
-            rows = await self.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
+            rows = await chosen.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
         return len(rows), rows
 
     def _run(self, x: ExecContext) -> Awaitable[tuple[int, Sequence[Row]]]:

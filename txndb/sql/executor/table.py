@@ -68,6 +68,7 @@ class IndexCodec:
     ) -> None:
         self.index = index
         self.id = index.id
+        self._encoders: dict[int, Callable[[Sequence[Datum]], bytes]] = {}
         self.primary = index.id == table.primary.id
         self.unique = index.unique or self.primary
         self.nulls_distinct = index.nulls_distinct
@@ -128,7 +129,11 @@ class IndexCodec:
         """Return an encoder of the first `count` key columns, which must be all of them if the index is
         hash-sharded.
         """
-        return key_encoder(self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding)
+        if count not in self._encoders:
+            self._encoders[count] = key_encoder(
+                self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding
+            )
+        return self._encoders[count]
 
     def prefixes_encoder(self, count: int) -> Callable[[Sequence[Datum]], list[bytes]]:
         """Return a function that encodes values of the first `count` key columns as key prefixes.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -92,10 +93,11 @@ class AccessPaths:
         paths = [
             self._index_path(match, self._filters, self._rows, wanted)
             for match in self._single_row_matches or self._matches
+            if match.used or self._may_read_whole(match, wanted)
         ]
         if not self._single_row_matches:
             paths += self._unordered_paths
-            self._context.has_choices |= len(paths) > 1
+            self._context.has_choices |= len(self._matches) > 1 or len(paths) > 1
         ordered = [path for path in paths if path.ordering]
         best = min(ordered or paths, key=lambda path: cost_with_sort(self._context, path, wanted))
         if wanted.nearest and not self._single_row_matches:
@@ -103,6 +105,16 @@ class AccessPaths:
         if self._scan.expressions and (indexes := wants_constants(self._scan)):
             best = replace(best, wants_constants=indexes)
         return replace(best, stops_early=True) if wanted.fraction < 0.5 else best
+
+    def _may_read_whole(self, match: IndexMatch, wanted: Wanted) -> bool:
+        """Whether reading all of an index can be the best path, so that its cost is worth estimating."""
+        index = match.index
+        return (
+            match is self._matches[0]
+            or index.where >= 0
+            or bool(self._context.settings.disabled_methods or self._order(match, wanted.order)[0])
+            or self._covers(index, self._filters)
+        )
 
     def _nearest_neighbor_path(self, best: IndexScan, search: NearestSearch) -> IndexScan:
         """Return the path for `ORDER BY distance LIMIT k`: a vector index if there is one, or else an exact search of
@@ -177,16 +189,22 @@ class AccessPaths:
         Each expression index has its own hidden column. If several have the same expression, the first such column
         stands for all.
         """
+        columns = [self._columns[position] for position in positions]
+        if not self._scan.expressions:
+            return columns
         hidden = dict(self._scan.expressions)
-        columns = (self._columns[position] for position in positions)
         return [
             (self._finder.column(hidden[column]) or column) if column in hidden else column
             for column in columns
         ]
 
     def _all_matches(self, restrictions: Sequence[Restriction]) -> Iterator[IndexMatch]:
+        restricted = {restriction.column for restriction in restrictions}
         for index in self._indexes:
             key = self._key_columns(index.columns)
+            if restricted.isdisjoint(key):
+                yield IndexMatch(index, Bounds(), [], 1.0)
+                continue
             yield (plain := match_index(self._estimator, index, key, restrictions))
             if not (plain.used or index.buckets) and len(key) > 1 and self._has_few_values(key[0]):
                 if (skipping := match_index(self._estimator, index, key, restrictions, skip=True)).used:
@@ -203,7 +221,8 @@ class AccessPaths:
     def _estimate_entries(self, match: IndexMatch) -> tuple[float, float]:
         """Return the number of entries within the bounds, and the cost of reading them after the first request."""
         share = self._estimator.of_restrictions(match.used)
-        share *= self._estimator.of(predicate_of(self._scan, match.index), self._finder)
+        if match.index.where >= 0:
+            share *= self._estimator.of(predicate_of(self._scan, match.index), self._finder)
         entries = self.table_rows * share
         cost = match.spans // costs.BATCH_ROWS * costs.REQUEST
         if match.is_point:
@@ -264,7 +283,7 @@ class AccessPaths:
         if scan.needed is None or scan.lock or self._context.penalty("indexonlyscan"):
             return False
         stored = {self._columns[position].id for position in stored_positions(scan.table, index)}
-        return scan.needed.union(*map(columns_of, filters)) <= stored
+        return scan.needed <= stored and stored.issuperset(chain(*map(columns_of, filters)))
 
     def _order(self, match: IndexMatch, wanted: Order) -> tuple[Order, bool]:
         if not wanted or match in self._single_row_matches:
@@ -385,14 +404,14 @@ class AccessPaths:
         """Build an index intersection greedily: start with the cheapest index range, and add each range on other
         conditions that lowers the total cost.
         """
+        if len(unions) + sum(bool(match.used) for match in self._matches) < 2:
+            return None
         options = [
             (self._key_source(match), {id(restriction.source) for restriction in match.used})
             for match in self._matches
             if match.used
         ]
         options += [(union, {id(union)}) for union in unions]
-        if len(options) < 2:
-            return None
         ((total, first), sources), *rest = sorted(options, key=lambda option: _cost_with_fetches(option[0]))
         members = [first]
         rows = first.rows
@@ -406,6 +425,17 @@ class AccessPaths:
                 rows = narrowed_rows
                 sources = sources | member_sources
         return (total, IndexCombination("AND", tuple(members), rows)) if len(members) > 1 else None
+
+
+class PathsByScan(dict[Scan, AccessPaths]):
+    """The access paths of each scan, which are listed once in a run of the planner."""
+
+    def __init__(self, context: PlanContext) -> None:
+        self._context = context
+
+    def __missing__(self, scan: Scan) -> AccessPaths:
+        paths = self[scan] = AccessPaths(self._context, scan)
+        return paths
 
 
 def _cost_with_fetches(member: KeySource) -> float:

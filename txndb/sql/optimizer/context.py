@@ -83,8 +83,8 @@ class PlanContext:
     def is_draft(self) -> bool:
         """Whether this plan will never run, because each execution is going to get a custom plan."""
         values = self.estimator.values
-        is_forced = self.settings.plan_cache_mode == "force_generic_plan"
-        return self.has_choices and values.params is None and bool(values.probes) and not is_forced
+        is_generic = values.params is None and self.has_choices and bool(values.probes)
+        return is_generic and self.settings.plan_cache_mode != "force_generic_plan"
 
     def penalty(self, method: str) -> float:
         """Return the extra cost of a method, which is huge if its `enable_*` setting is off."""

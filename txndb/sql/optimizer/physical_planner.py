@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.errors import InternalError
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer import costs
-from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.access_paths import PathsByScan
 from txndb.sql.optimizer.append import plan_append
 from txndb.sql.optimizer.conditions import substitute
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted, above, compact, layout_fields
@@ -41,7 +41,8 @@ class PhysicalPlanner:
         self._context = context
         self._estimator = context.estimator
         self._chosen: dict[tuple[lo.Logical, Wanted], ph.Physical] = {}
-        self._searches: dict[lo.Logical, AccessPaths | JoinSearch] = {}
+        self._searches: dict[lo.Logical, JoinSearch] = {}
+        self._paths = PathsByScan(context)
         self._working_rows: dict[int, float] = {}
 
     def plan(self, node: lo.Logical) -> ph.Physical:
@@ -61,16 +62,18 @@ class PhysicalPlanner:
             plan = self._chosen[node, wanted] = plan_node(self, node, wanted)
         return plan
 
+    def release(self) -> None:
+        """Drop the candidate plans. They are in reference cycles, which are expensive to leave to the collector."""
+        self._searches.clear()
+
     def _plan_scan(self, node: lo.Scan, wanted: Wanted) -> ph.Physical:
         if node.child_scans is not None:
             return plan_append(self._context, node, wanted)
-        if node not in self._searches:
-            self._searches[node] = AccessPaths(self._context, node)
-        return self._searches[node].best(wanted)
+        return self._paths[node].best(wanted)
 
     def _plan_join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
         if node not in self._searches:
-            self._searches[node] = JoinSearch(self._context, self.choose, node)
+            self._searches[node] = JoinSearch(self._context, self.choose, self._paths, node)
         return self._searches[node].best(wanted)
 
     def _plan_filter(self, node: lo.Filter, wanted: Wanted) -> ph.Physical:

@@ -93,6 +93,7 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
     )
     changes_read = len(bind_context.changes)
     check_unreferenced_ctes(QueryBinder(bind_context))
+    bind_context.plan_modifying_cte = None  # This breaks a reference cycle.
     if to_run:
         bind_context.required_privileges.check_all()
     changes = [(change.number, cast(Rewritten, change.plan)) for change in bind_context.changes]
@@ -167,12 +168,14 @@ def _choose_operators(
         if main.query is not None
         else (main.root(planner), "")
     )
-    return {
+    fields = {
         "root": root,
         "why_rows": why_rows,
         "changes": tuple((number, change.root(planner)) for number, change in changes),
         "widths": context.estimator.widths,
     }
+    planner.release()
+    return fields
 
 
 def _wants_constants(node: Root) -> frozenset[int]:

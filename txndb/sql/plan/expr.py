@@ -427,10 +427,11 @@ def walk(expr: Expr) -> Iterator[Expr]:
     """Yield the expression and all its subexpressions."""
     stack = [expr]
     while stack:
-        yield_point()
         node = stack.pop()
         yield node
-        stack.extend(node.children())
+        if children := node.children():
+            yield_point(len(children))
+            stack += children
 
 
 def transform(expr: Expr, fn: Callable[[Expr], Expr | None]) -> Expr:
@@ -453,12 +454,16 @@ def transform(expr: Expr, fn: Callable[[Expr], Expr | None]) -> Expr:
 
 def columns_of(expr: Expr) -> dict[int, Col]:
     """The columns an expression refers to, by id, in order of appearance."""
+    if type(expr) is Col:
+        return {expr.id: expr}
     return {node.id: node for node in walk(expr) if isinstance(node, Col)}
 
 
 def is_volatile(expr: Expr) -> bool:
     """Return whether the expression calls a volatile function, so that two evaluations may give different values."""
-    return any(isinstance(node, Call) and node.volatility == "v" for node in walk(expr))
+    return type(expr) is not Col and any(
+        isinstance(node, Call) and node.volatility == "v" for node in walk(expr)
+    )
 
 
 def needs_grouping(expr: Expr) -> bool:

@@ -22,6 +22,11 @@ _BACKUP_SECRET: Final = re.compile(
 _BACKUP_STATEMENT: Final = re.compile(
     r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
+_PLAIN_QUERY: Final = re.compile(
+    r'(?=select|insert|update|delete)(?>[\s(),.*=<>+:]++|(?!create\b|alter\b)[a-z_]\w*+|"\w++"|\$[0-9]++)*+;?',
+    re.IGNORECASE | re.ASCII,
+)
+"""A query or DML statement that has no constant or comment, as most have after normalization."""
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
 _PARAMETER: Final = re.compile(r"(?<![\w$])\$[0-9]+")
@@ -71,11 +76,16 @@ def with_short_lists(text: str) -> str:
 def fingerprint(text: str) -> str:
     """Return the text as pg_stat_statements shows it: one line without comments, with parameters for constants. Lists
     of constants after IN and ARRAY, and the rows of VALUES, are folded, so that their lengths make no difference."""
-    logged = for_log(text)
-    if _ROLE_STATEMENT.search(logged) or (_BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged)):
-        return logged
-    pieces = map(_fingerprint_piece, find_pieces(_PIECE, text))
-    line = " ".join("".join(pieces).split()).rstrip("; ")
+    if _PLAIN_QUERY.fullmatch(text):
+        masked = text
+    else:
+        logged = for_log(text)
+        if _ROLE_STATEMENT.search(logged) or (
+            _BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged)
+        ):
+            return logged
+        masked = "".join(map(_fingerprint_piece, find_pieces(_PIECE, text)))
+    line = " ".join(masked.split()).rstrip("; ")
     line = _ROWS.sub(rf"\1 {_FOLDED}", _LIST.sub(rf"\1$0 {_FOLDED}", line))
     numbers: dict[object, int] = {}
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.sql.optimizer import costs
-from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.access_paths import PathsByScan
 from txndb.sql.optimizer.conditions import Pair, as_column, equality
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext, Wanted, above
 from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, equalities
@@ -26,6 +26,8 @@ from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, array_of
 from txndb.sql.types.representations import ValueKind
 
+MERGED_ROWS_MIN: Final = 100
+"""For fewer input rows, a merge join could not save the time that planning it takes."""
 BATCHED_PLANS_MAX: Final = 40
 """The most join inputs per statement that are planned a second time, as the right side of a batched join."""
 _REVERSED: Final[dict[JoinKind, JoinKind]] = {
@@ -78,11 +80,12 @@ def leaf(mask: int, plan: ph.Physical) -> Path:
 class JoinMethods:
     """Makes the paths that join two sets of relations of one graph."""
 
-    def __init__(self, context: PlanContext, choose: Chooser, graph: JoinGraph) -> None:
+    def __init__(self, context: PlanContext, choose: Chooser, paths: PathsByScan, graph: JoinGraph) -> None:
         self._context = context
         self._choose = choose
         self._graph = graph
-        self._access_paths: dict[int, AccessPaths] = {}
+        self._paths = paths
+        self._plain_tables: set[int] = set()
         self._lookup_scans: dict[Hashable, tuple[ph.IndexScan, Sequence[Expr]] | None] = {}
         self._batch_plans: dict[Hashable, tuple[ph.Physical, int] | None] = {}
 
@@ -92,6 +95,8 @@ class JoinMethods:
             yield self._hash_path(step, step.kind, left, right)
         if not step.pairs or self._context.penalty("hashjoin"):
             yield self._loop_path(step, left, right)
+        if self._context.is_draft:
+            return
         if step.kind != JoinKind.FULL and (relation := self._graph.relations.get(right.mask)) is not None:
             yield from filter(
                 None,
@@ -211,6 +216,8 @@ class JoinMethods:
         may_sort = self._context.penalty("hashjoin")
         if not (may_sort or (left.mask in relations and right.mask in relations)):
             return None
+        if left.rows + right.rows < MERGED_ROWS_MIN and not self._context.settings.disabled_methods:
+            return None
         pair = next((pair for pair in step.pairs if all(map(_is_plain_key, pair))), None)
         if pair is None:
             return None
@@ -294,9 +301,8 @@ class JoinMethods:
             node = node.input
         if not isinstance(node, lo.Scan) or node.child_scans is not None:
             return None
-        if relation.bit not in self._access_paths:
-            self._access_paths[relation.bit] = AccessPaths(self._context, node)
-        lookup = self._access_paths[relation.bit].lookup(conditions)
+        self._plain_tables.add(relation.bit)
+        lookup = self._paths[node].lookup(conditions)
         if lookup is None:
             return None
         scan, residual = lookup
@@ -310,13 +316,11 @@ class JoinMethods:
         """
         node = relation.node
         rows = max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
-        if relation.bit in self._access_paths or isinstance(
+        if relation.bit in self._plain_tables or isinstance(
             node, lo.VirtualScan | lo.FunctionScan | lo.ValuesRows
         ):
             return None
-        if self._context.is_draft or rows * costs.KEY > relation.plan.cost + self._context.penalty(
-            "hashjoin"
-        ):
+        if rows * costs.KEY > relation.plan.cost + self._context.penalty("hashjoin"):
             return None
         size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
         for index, (outer, inner) in enumerate(step.pairs):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer import costs
+from txndb.sql.optimizer.access_paths import PathsByScan
 from txndb.sql.optimizer.context import Chooser, PlanContext, Wanted
 from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, bits
 from txndb.sql.optimizer.joins.methods import JoinMethods, Path, leaf
@@ -39,11 +40,11 @@ GAIN_MIN: Final = 10.0
 class JoinSearch:
     """Finds the cheapest join order and join algorithms for a tree of adjacent joins."""
 
-    def __init__(self, context: PlanContext, choose: Chooser, join: Join) -> None:
+    def __init__(self, context: PlanContext, choose: Chooser, paths: PathsByScan, join: Join) -> None:
         self._context = context
         self._choose = choose
         self._graph = graph = JoinGraph(context, choose, join)
-        self._methods = JoinMethods(context, choose, graph)
+        self._methods = JoinMethods(context, choose, paths, graph)
         self._neighbors = self._find_neighbors()
         self._steps: list[tuple[int, int, Step]] = []
         self._cheapest = {bit: leaf(bit, relation.plan) for bit, relation in graph.relations.items()}
@@ -60,7 +61,7 @@ class JoinSearch:
         second = self._cheapest[right]
         best = self._cheapest.get(both)
         paths = list(self._methods.order_preserving_paths(step, first, second, Wanted()))
-        if not self._graph.is_rigid:
+        if not (self._graph.is_rigid or self._context.is_draft):
             paths += self._methods.reordering_paths(step, first, second)
         for path in paths:
             if best is None or path.cost + GAIN_MIN < best.cost:

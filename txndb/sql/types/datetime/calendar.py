@@ -149,14 +149,16 @@ _cached_date: Final = lru_cache(maxsize=4096)(format_date)
 """Formatted dates are cached, because the timestamps of one result mostly fall on a few days."""
 
 
+_TWO_DIGITS: Final = [f"{number:02d}" for number in range(60)]
+
+
 def format_time(time_us: int) -> str:
     """HH:MM:SS[.ffffff] with trailing zeros dropped."""
     seconds, micro = divmod(time_us, SECOND_US)
     minutes, second = divmod(seconds, 60)
     hour, minute = divmod(minutes, 60)
-    if micro:
-        return f"{hour:02d}:{minute:02d}:{second:02d}.{micro:06d}".rstrip("0")
-    return f"{hour:02d}:{minute:02d}:{second:02d}"
+    text = f"{_TWO_DIGITS[hour] if 0 <= hour < 60 else hour}:{_TWO_DIGITS[minute]}:{_TWO_DIGITS[second]}"
+    return f"{text}.{str(micro).zfill(6).rstrip('0')}" if micro else text
 
 
 def format_timestamp(stamp_us: int) -> str:
