@@ -148,3 +148,5 @@ class Since:
     """Leaseholders ask a transaction that has only read to yield before they wound it (rule K10)."""
     PREFETCH: Final = 13
     """A statement by key takes its locks in one round of requests, also at READ COMMITTED (rule K12)."""
+    CONTENTION: Final = 13
+    """Nodes report their recent lock waits and aborts to each other."""

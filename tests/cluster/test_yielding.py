@@ -265,5 +265,5 @@ def test_read_after_the_snapshot_was_collected_can_be_retried() -> None:
     with pytest.raises(RetryError) as failure:
         for _ in range(20):
             world.wait(5)
-            assert world.execute(reader, READ_A) == [(0,)]
+            assert world.execute(reader, "SELECT v FROM a") == [(0,)]
     assert "have been collected" in failure.value.detail

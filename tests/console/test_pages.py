@@ -195,3 +195,13 @@ def test_console_works_when_a_node_runs_an_earlier_release_and_when_quorum_is_lo
     assert "node 3 (no answer) and node 1 (older version)" in world.text("statements")
     assert "not serving" in world.text("overview")
     assert "t | defaultdb.public | no quorum | 2 |" in world.text("tables")
+
+
+def test_contention_page_shows_a_wait_with_both_statements():
+    world = ConsoleWorld(3)
+    assert "No statement has waited" in world.text("contention")
+    world.at(1, 'CREATE TABLE "<b>" AS SELECT 1 AS v')
+    world.at(2, "SET txndb.reader_yield_after = 100", "BEGIN", 'TABLE "<b>"')
+    world.at(3, 'DELETE FROM "<b>"')
+    world.wait(1)
+    assert '<b> | DELETE FROM "<b>" | TABLE "<b>" | 10' in world.text("contention", sort="aborts")

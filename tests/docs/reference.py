@@ -301,7 +301,8 @@ def system_tables():
         computed when they are read, and cannot be written.""",
         f"""## {INTERNAL}
 
-        These tables describe the cluster, and superusers can read them. See [Inspecting
+        These tables describe the cluster, and superusers can read them. Other roles can read only their own part of
+        [`contention`](isolation.md#recent-waits-and-aborts). See [Inspecting
         ranges](../guides/placement.md#inspecting-ranges) for examples.""",
         table(("Table", "Columns"), own),
         *parts,

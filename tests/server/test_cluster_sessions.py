@@ -35,6 +35,21 @@ def test_pg_terminate_backend_ends_an_idle_transaction_on_another_node(urls):
             admin.execute("SELECT pg_terminate_backend(pg_backend_pid())")
 
 
+def test_notice_about_an_idle_transaction_arrives_while_the_statement_waits(urls):
+    with psycopg.connect(urls[0], autocommit=True) as writer, psycopg.connect(urls[1]) as idle:
+        writer.execute("CREATE TABLE awaited AS SELECT 1 AS v")
+        idle.execute("TABLE awaited")
+        messages = []
+
+        def end_idle_transaction(notice):
+            messages.append(notice.message_primary)
+            idle.commit()
+
+        writer.add_notice_handler(end_idle_transaction)
+        writer.execute("DELETE FROM awaited")
+        assert messages == [f"waiting for process {idle.info.backend_pid}, which is idle in a transaction"]
+
+
 def test_database_that_defaults_to_read_committed_needs_no_client_retries(urls):
     with psycopg.connect(urls[0], autocommit=True, dbname="postgres") as admin:
         admin.execute("ALTER DATABASE postgres SET default_transaction_isolation = 'read committed'")

@@ -77,6 +77,7 @@ def check_activity_pages(browser, cluster, home):
         ("jobs", "No job has ended"),
         ("logs", "elections won"),
         ("memory", "Largest consumers"),
+        ("contention", "Recent lock waits and aborts"),
         ("copies", "No query has asked for one"),
     ):
         browser.get(home + page)

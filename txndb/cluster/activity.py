@@ -20,6 +20,7 @@ from txndb.memory import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks
+from txndb.sql.session import wait_notices
 from txndb.sql.session.registry import Sessions
 from txndb.txn.gather import gather
 
@@ -123,9 +124,13 @@ class ActivityCollector:
         yield MemoryUse(node.node, "free", None, max(0, node.memory.working_bytes - node.memory.bytes))
 
     def on_time(self) -> None:
-        """Look for deadlocks if a session's request is stuck. Called about once a second."""
+        """Look for deadlocks and idle lock holders if a session's request is stuck. Called about once a second."""
         if self._sessions.has_stuck_request():
-            self._node.spawn(self._sessions.end_deadlocks(), "deadlocks")
+            self._node.spawn(self._sessions.end_deadlocks(self._node.contention), "deadlocks")
+        if waits := wait_notices.unexplained_waits(self._sessions):
+            self._node.spawn(
+                wait_notices.watch(self._sessions, waits, self._node.env.time.wall_us), "lock waits"
+            )
 
 
 def _table_id(key: bytes) -> int:
@@ -145,4 +150,6 @@ def _locks_of(table: LockTable) -> Iterator[RowLocks]:
     for waiter in table.waiters():
         key, _, mode = waiter.items[-1]
         blockers = tuple(entry.attempt for entry in table.blockers(waiter))
-        yield RowLocks(waiter.entry.attempt, _table_id(key), mode == EXCLUSIVE, blockers)
+        yield RowLocks(
+            waiter.entry.attempt, _table_id(key), mode == EXCLUSIVE, blockers, table.conflict_of(waiter)
+        )

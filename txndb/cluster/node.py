@@ -85,6 +85,7 @@ from txndb.errors import (
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.memory import MemoryBudget, MemoryKind
 from txndb.ranges import api
+from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
@@ -436,6 +437,11 @@ class Node:
     def version_in_use(self) -> int:
         """The newest version whose messages all members understand."""
         return self.identity.version
+
+    @property
+    def contention(self) -> ContentionLog:
+        """The node's record of recent lock waits and aborts."""
+        return self.store.contention
 
     def next_counter(self) -> int:
         """Return the next value of the counter that makes this process's transaction attempt ids unique."""

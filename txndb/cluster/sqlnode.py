@@ -9,6 +9,7 @@ from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
+from txndb.cluster.contention import ClusterContention
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
@@ -92,6 +93,8 @@ class SqlNode:
             self.services.virtual.register(table)
         for table in job_tables(node, time.wall_us):
             self.services.virtual.register(table)
+        self.contention = ClusterContention(node, self.services.statements)
+        self.services.virtual.register(self.contention.table())
         self.adopter = JobAdopter(self.services, time.monotonic_us)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)

@@ -12,6 +12,7 @@ from typing import Final
 from txndb.cluster.node import Node
 from txndb.console.activity import ActivityPages
 from txndb.console.catalog import CatalogReader
+from txndb.console.contention import ContentionPage
 from txndb.console.data import DataPages
 from txndb.console.history import Metrics
 from txndb.console.jobs import JobsPage
@@ -26,6 +27,7 @@ PAGES: Final = (
     "ranges",
     "statements",
     "sessions",
+    "contention",
     "memory",
     "jobs",
     "traces",
@@ -54,6 +56,7 @@ class Console:
             "ranges": data.ranges,
             "statements": statements.statements,
             "sessions": activity.sessions,
+            "contention": ContentionPage(node, reader).page,
             "memory": activity.memory,
             "jobs": JobsPage(node).page,
             "traces": statements.traces,

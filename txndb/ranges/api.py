@@ -130,6 +130,8 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     Otherwise the answer is that of a `SnapshotGet`, without a token. Since cluster version 13.
     """
     program: bytes = b""
+    statement_id: int = 0
+    """Identifies the statement in reports of lock waits (`txndb.ranges.contention`). Older nodes ignore it."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -159,6 +161,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     (rule W2). Since cluster version 12.
     """
     yield_policy: int = YieldPolicy.NEVER
+    statement_id: int = 0
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -356,6 +359,7 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     wait_us: int = 0
     wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
+    statement_id: int = 0
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -530,6 +534,7 @@ class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
     keys: list[bytes]
     existence_keys: list[bytes]
     no_wound: bool
+    statement_id: int = 0
 
 
 Request = (

@@ -142,7 +142,7 @@ class ItemSet:
             held = other_points.get(key)
             if held is not None and (mode == EXCLUSIVE or held == EXCLUSIVE):
                 return True
-        return any(other._meets(start, end, span_mode) for start, end, span_mode in self.spans) or any(
+        return any(other.meets(start, end, span_mode) for start, end, span_mode in self.spans) or any(
             self._meets_points(start, end, span_mode) for start, end, span_mode in other.spans
         )
 
@@ -154,7 +154,7 @@ class ItemSet:
         """Return the request's spans that would conflict with an overlapping lock in `mode`."""
         return [span for span in self.spans if mode == EXCLUSIVE or span[2] == EXCLUSIVE]
 
-    def _meets(self, start: bytes, end: bytes, mode: int) -> bool:
+    def meets(self, start: bytes, end: bytes, mode: int) -> bool:
         """Whether any of the request's keys or spans conflicts with a lock of `mode` on [start, end)."""
         overlaps = any(
             span_start < end and start < span_end for span_start, span_end, _ in self.spans_against(mode)

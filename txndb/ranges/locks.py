@@ -34,15 +34,17 @@ from __future__ import annotations
 import enum
 import struct
 from bisect import insort
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import Final
 
+from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import LOCK_WAITERS_MAX
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, YieldPolicy
+from txndb.ranges.contention import Conflict, LockOrigins
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
@@ -110,6 +112,7 @@ class LockEntry:
         "heard_us",
         "next_yield_request_us",
         "no_wound",
+        "origins",
         "points",
         "resolved_until",
         "spans",
@@ -119,6 +122,7 @@ class LockEntry:
         "txn",
         "waited",
         "waiters",
+        "wounded_for",
         "writes",
         "yield_policy",
     )
@@ -153,6 +157,8 @@ class LockEntry:
         """The policy in the attempt's latest request. The attempt may have begun to write in another range since."""
         self.next_yield_request_us = 0
         """When a request to yield may be repeated (monotonic)."""
+        self.origins = LockOrigins()
+        self.wounded_for: Conflict | None = None
         self.waited = False
         """Whether one of its requests has been queued."""
         self.waiters: list[Waiter] = []
@@ -219,10 +225,11 @@ class LockEntry:
 class LockRequest:
     """The keys and spans (`items`) that a transaction wants to lock, together with its lock entry and its age."""
 
-    __slots__ = ("_wanted", "entry", "items", "order")
+    __slots__ = ("_wanted", "entry", "items", "order", "statement_id")
 
-    def __init__(self, entry: LockEntry, items: list[Item]) -> None:
+    def __init__(self, entry: LockEntry, items: list[Item], statement_id: int = 0) -> None:
         self.entry = entry
+        self.statement_id = statement_id
         self.items = items
         self.order = entry.age
         self._wanted: ItemSet | None = None
@@ -234,11 +241,18 @@ class LockRequest:
             self._wanted = ItemSet(self.items)
         return self._wanted
 
+    def conflict_with(self, blocker: LockEntry, key: bytes) -> Conflict | None:
+        """Describe a conflict at `key` for the reports of lock waits, or return None if the key is in no table."""
+        prefix = decode_table_prefix(key)
+        if prefix is None:
+            return None
+        return Conflict(prefix[0], self.statement_id, blocker.origins.statement_blocking(self.wanted))
+
 
 class Waiter(LockRequest):
     """A lock request that can wait in the queue. All of its times are monotonic."""
 
-    __slots__ = ("due_us", "grace_us", "parked", "probe_us", "since_us")
+    __slots__ = ("due_us", "grace_us", "on_end", "parked", "probe_us", "since_us")
 
     def __init__(
         self,
@@ -247,8 +261,9 @@ class Waiter(LockRequest):
         parked: ParkedLockRequest,
         due_us: int = 0,
         grace_us: int = 0,
+        statement_id: int = 0,
     ) -> None:
-        super().__init__(entry, items)
+        super().__init__(entry, items, statement_id)
         self.parked = parked
         self.due_us = due_us
         """When the wait times out, or 0 if it never does."""
@@ -258,6 +273,8 @@ class Waiter(LockRequest):
         """When the grace period began."""
         self.probe_us = 0
         """When the request is next checked for a deadlock."""
+        self.on_end: Callable[[], None] | None = None
+        """Called when the request leaves the queue, to measure its wait."""
 
 
 class LockTable:
@@ -338,6 +355,7 @@ class LockTable:
         parked: ParkedLockRequest,
         due_us: int = 0,
         grace_us: int = 0,
+        statement_id: int = 0,
     ) -> bool:
         """Lock `items` for an ACTIVE entry and return True, or queue the request and return False.
 
@@ -352,7 +370,7 @@ class LockTable:
         wounded_before = len(self.wounded)
         if len(self.queue) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
-        request = Waiter(entry, missing, parked, due_us, grace_us)
+        request = Waiter(entry, missing, parked, due_us, grace_us, statement_id)
         blocked = self._wound_conflicting(request) or self._older_waits(request)
         if blocked:
             self._enqueue(request)
@@ -369,11 +387,13 @@ class LockTable:
         self._by_key.add(waiter)
         waiter.entry.waiters.append(waiter)
 
-    def _dequeue(self, waiters: Iterable[Waiter]) -> None:
+    def _dequeue(self, waiters: Iterable[Waiter], *, ends_wait: bool = True) -> None:
         for waiter in waiters:
             self.queue.remove(waiter)
             self._by_key.remove(waiter)
             waiter.entry.waiters.remove(waiter)
+            if ends_wait and waiter.on_end is not None:
+                waiter.on_end()
 
     def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
         """Whether a quick check shows that no entry holds these keys in a conflicting mode, or waits for them. It may
@@ -554,6 +574,7 @@ class LockTable:
             successor.points = entry.points
             successor.spans = HeldSpans(entry.spans)
             successor.no_wound = entry.no_wound
+            successor.origins = entry.origins
             successor.heard_us = entry.heard_us
         self._remove(entry)
         if successor is not None:
@@ -566,6 +587,7 @@ class LockTable:
         if holder.yield_policy:
             self.spared.setdefault(holder, (request, key))
             return False
+        holder.wounded_for = request.conflict_with(holder, key)
         self.wound(holder, request.entry, key)
         return True
 
@@ -692,6 +714,16 @@ class LockTable:
         """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue."""
         return list(dict.fromkeys([*self.holders(waiter), *(ahead.entry for ahead in self.ahead_of(waiter))]))
 
+    def obstacles(self, request: LockRequest) -> dict[LockEntry, bytes]:
+        """Return the holders that block a request, or else the entries queued ahead of it, each with a key."""
+        return self.holders(request) or {ahead.entry: request.items[0][0] for ahead in self.ahead_of(request)}
+
+    def conflict_of(self, request: LockRequest) -> Conflict | None:
+        """Describe a request's conflict with the first entry in its way."""
+        for blocker, key in self.obstacles(request).items():
+            return request.conflict_with(blocker, key)
+        return None
+
     def pump(self) -> None:
         """Grant waiting lock requests, oldest first. Each grant checks again for younger holders to wound (K3)."""
         exclusive = self._points.exclusive
@@ -789,7 +821,7 @@ class LockTable:
         """
         right: list[LockEntry] = []
         waiters = list(self.queue)
-        self._dequeue(waiters)
+        self._dequeue(waiters, ends_wait=False)
         overlapping = set(filter(self._overlaps_another, self.entries.values()))
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
@@ -799,6 +831,7 @@ class LockTable:
             right_half.heard_us = entry.heard_us
             right_half.commit_ts = entry.commit_ts
             right_half.no_wound = entry.no_wound
+            right_half.origins = LockOrigins(entry.origins)
             right_half.yield_policy = entry.yield_policy
             right_half.successor = entry.successor
             left_items: list[Item] = [

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from txndb.ids import Timestamp
 from txndb.ranges import api
+from txndb.ranges.contention import Conflict
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.state import Effect
@@ -63,6 +64,7 @@ class AskToYield(NamedTuple):
     reader: api.TxnMeta
     key: bytes
     is_urgent: bool
+    conflict: Conflict | None
 
 
 class SendProbe(NamedTuple):

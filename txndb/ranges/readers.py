@@ -51,7 +51,7 @@ class Readers:
         for reader, (waiter, key) in spared.items():
             if reader not in self._postponed:
                 self._postponed[reader] = _PostponedWound(waiter, key, now_us + YIELD_WAIT_US)
-                self._ask(reader, key, now_us, is_urgent=True)
+                self._ask(reader, waiter, key, now_us, is_urgent=True)
         spared.clear()
 
     def has_reader_with_delay(self) -> bool:
@@ -60,16 +60,15 @@ class Readers:
 
     def report_obstruction(self, request: LockRequest, now_us: int) -> None:
         """Tell the readers with a delay that hold a lock which `request` needs, or that are queued ahead of it."""
-        blockers = self._locks.holders(request) or {
-            ahead.entry: request.items[0][0] for ahead in self._locks.ahead_of(request)
-        }
-        for blocker, key in blockers.items():
+        for blocker, key in self._locks.obstacles(request).items():
             if blocker.yield_policy == YieldPolicy.AFTER_DELAY and now_us >= blocker.next_yield_request_us:
-                self._ask(blocker, key, now_us, is_urgent=False)
+                self._ask(blocker, request, key, now_us, is_urgent=False)
 
-    def _ask(self, reader: LockEntry, key: bytes, now_us: int, *, is_urgent: bool) -> None:
+    def _ask(
+        self, reader: LockEntry, request: LockRequest, key: bytes, now_us: int, *, is_urgent: bool
+    ) -> None:
         reader.next_yield_request_us = now_us + ASK_AGAIN_US
-        self._out.append(AskToYield(reader.txn, key, is_urgent))
+        self._out.append(AskToYield(reader.txn, key, is_urgent, request.conflict_with(reader, key)))
 
     def on_refusal(self, attempt: AttemptId) -> None:
         """Treat a transaction that cannot yield like any other holder, and wound it if it was spared."""
@@ -92,7 +91,7 @@ class Readers:
             elif now_us >= wound.due_us:
                 self.on_refusal(reader.attempt)
             elif now_us >= reader.next_yield_request_us:
-                self._ask(reader, wound.key, now_us, is_urgent=True)
+                self._ask(reader, wound.waiter, wound.key, now_us, is_urgent=True)
         may_obstruct = bool(locks.queue) and self.has_reader_with_delay()
         if may_obstruct:
             for waiter in locks.queue:

@@ -36,6 +36,7 @@ from txndb.ranges.command import (
     PrepareCommand,
     encode_command,
 )
+from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
@@ -99,7 +100,16 @@ class NodeResources:
     The store updates the status when it checks the disk (P1).
     """
 
-    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pacer", "pages", "staging_room")
+    __slots__ = (
+        "absent",
+        "contention",
+        "for_entries",
+        "for_proposals",
+        "full_peers",
+        "pacer",
+        "pages",
+        "staging_room",
+    )
 
     def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.for_proposals = True
@@ -114,6 +124,7 @@ class NodeResources:
         self.staging_room: dict[NodeId, int] = {}
         """The bytes that each node's disk would have left after resolving everything staged on it (W4)."""
         self.pacer = ResolvePacer()
+        self.contention: ContentionLog | None = None
         self.absent: set[NodeId] = set()
         """The nodes that are unreachable. A range may quiesce without waiting for its replicas on them to catch up."""
 
@@ -327,6 +338,7 @@ class Replica:
             self.leaseholder = Leaseholder(
                 leadership=self,
                 pacer=self._room.pacer,
+                contention=self._room.contention,
                 out=self.out,
                 state=self.state,
                 clock=self._clock,

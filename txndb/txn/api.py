@@ -79,6 +79,10 @@ class LockWaits:
     """
     policy = WaitPolicy.BLOCK
     yield_policy = YieldPolicy.NEVER
+    statement_id = 0
+    """Identifies the running statement in reports of lock waits."""
+    blocked_ddl_age = 0
+    """The age of the last DDL that has had to wait for this transaction's use of the catalog (rule D2)."""
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""

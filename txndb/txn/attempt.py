@@ -13,6 +13,7 @@ from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, Reservation
 from txndb.ranges import api
+from txndb.ranges.contention import Conflict
 from txndb.txn.api import LockWaits, ReaderLease, Validity
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.dispatch import unexpected_response
@@ -57,6 +58,7 @@ class Attempt:
     """The timestamp of the snapshot that the attempt has become, or 0 if it has not yielded."""
     yield_key = b""
     """The key that another transaction needed, if that is why the attempt has yielded."""
+    yield_conflict: Conflict | None = None
     yield_validation: asyncio.Task[None] | None = None
 
     def __init__(

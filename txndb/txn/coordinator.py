@@ -204,8 +204,11 @@ class Transaction:
             self.waits.yield_policy = api.YieldPolicy.AFTER_DELAY if after_us > 0 else api.YieldPolicy.NEVER
 
     def forbid_yield(self) -> None:
-        if self.attempt.yield_ts:
-            raise self.attempt.fail_after_yield()
+        attempt = self.attempt
+        if attempt.yield_ts:
+            if attempt.yield_conflict is not None and attempt.wound is None:
+                self._gateway.contention.count_abort(attempt.yield_conflict)
+            raise attempt.fail_after_yield()
         self.waits.yield_policy = api.YieldPolicy.NEVER
 
     @property

@@ -11,6 +11,7 @@ from txndb.errors import UnavailableError
 from txndb.ids import AttemptId, NodeId, Timestamp, make_attempt_id
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget
+from txndb.ranges.contention import ContentionLog
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.finishing import Finisher
@@ -35,6 +36,10 @@ class Gateway(Protocol):
     @property
     def version_in_use(self) -> int:
         """The cluster version in effect: the newest one whose messages all nodes understand."""
+
+    @property
+    def contention(self) -> ContentionLog:
+        """The node's record of recent lock waits and aborts."""
 
     def next_counter(self) -> int:
         """Return a fresh counter value, which keeps the ids of transactions that start here at the same timestamp

@@ -134,6 +134,7 @@ class Locker:
             grace_us=waits.grace_us,
             at=at,
             program=program,
+            statement_id=waits.statement_id,
         )
         try:
             response = attempt.expect(await self.send(key, request, sender.deadline_us()), api.Values)
@@ -174,6 +175,7 @@ class Locker:
             wait_policy=waits.policy,
             grace_us=waits.grace_us,
             yield_policy=waits.yield_policy,
+            statement_id=waits.statement_id,
             escalate=len(keys) >= RUN_MIN and attempt.footprint.has_escalated(min(keys), max(keys), mode),
         )
         try:
@@ -232,6 +234,7 @@ class Locker:
             wait_us=attempt.waits.timeout_us,
             wait_policy=attempt.waits.policy,
             grace_us=attempt.waits.grace_us,
+            statement_id=attempt.waits.statement_id,
         )
         response = await self.send(start, request, self.gateway.sender.deadline_us())
         self.record_spans(descriptor, attempt.expect(response, api.Values).token, [(start, end)])

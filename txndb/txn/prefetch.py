@@ -55,6 +55,7 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
             keys=[key for key in part if modes[key] == EXCLUSIVE],
             existence_keys=[key for key in part if modes[key] == SHARED],
             no_wound=attempt.waits.no_wound,
+            statement_id=attempt.waits.statement_id,
         )
         asked_keys.append(part[0])
         response = await sender.send(part[0], request, sender.deadline_us())

@@ -207,6 +207,7 @@ class LockingReader:
             wait_policy=attempt.waits.policy,
             more=tuple(spans[1:LOCKED_SPANS_MAX]),
             grace_us=attempt.waits.grace_us,
+            statement_id=attempt.waits.statement_id,
             yield_policy=attempt.waits.yield_policy,
             escalate=may_escalate and footprint.has_escalated(start, start, EXCLUSIVE),
         )

@@ -118,6 +118,7 @@ async def _lock_free_keys(
         no_wound=attempt.waits.no_wound,
         wait_policy=api.WaitPolicy.SKIP_LOCKED,
         grace_us=attempt.waits.grace_us,
+        statement_id=attempt.waits.statement_id,
     )
     deadline_us = locker.gateway.sender.deadline_us()
     try:

@@ -117,7 +117,7 @@ class FakeSession:
         self._prepared: dict[str, Prepared] = {}
         self._portals: dict[str, Portal] = {}
 
-    def attach(self, connection, on_end) -> None:
+    def attach(self, connection, on_end, send_notice) -> None:
         self.client = connection.client
 
     @property

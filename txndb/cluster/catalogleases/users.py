@@ -69,7 +69,10 @@ class Users:
             and user.uses(single_objects)
             and user.not_after >= earliest
         }
-        return bool(self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), local_ddl))
+        blockers = self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), local_ddl)
+        for attempt in blockers:
+            attempt.waits.blocked_ddl_age = age[0]
+        return bool(blockers)
 
     def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
         """Return the age of the oldest user of these leases that has yet to send its commit."""

@@ -88,7 +88,7 @@ class InternalTables:
         }
         return [
             VirtualTable(
-                name, INTERNAL, tuple(map(_column, _COLUMNS[name].split())), lambda *_: (), fetch=fetch
+                name, INTERNAL, tuple(map(parse_column, _COLUMNS[name].split())), lambda *_: (), fetch=fetch
             )
             for name, fetch in fetchers.items()
         ]
@@ -245,7 +245,8 @@ class InternalTables:
         ]
 
 
-def _column(text: str) -> VirtualColumn:
+def parse_column(text: str) -> VirtualColumn:
+    """Parse "name:type", or just the name of an int8 column."""
     name, _, type_name = text.partition(":")
     return VirtualColumn(name, lookup_type(type_name or "int8").oid)
 

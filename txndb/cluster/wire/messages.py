@@ -15,6 +15,7 @@ from txndb.errors import ProtocolError
 from txndb.ids import AttemptId, NodeId, RangeId
 from txndb.raft.types import NATURAL, AnyMessage
 from txndb.ranges.api import Probe, Request, Response
+from txndb.ranges.contention import Conflict
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.scheduler import Share
 
@@ -211,6 +212,7 @@ class YieldRequest(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=Fals
     key: bytes
     is_urgent: bool
     """Whether the reader will be wounded unless it yields at once."""
+    conflict: Conflict | None = None
 
 
 class YieldRefusal(msgspec.Struct, frozen=True, array_like=True, tag=51, gc=False):

@@ -22,6 +22,7 @@ from txndb.errors import InternalError, TxndbError, UnavailableError
 from txndb.ids import AttemptId, Timestamp, make_timestamp
 from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
+from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.handover import encode_handover
 from txndb.ranges.in_doubt import find_in_doubt
@@ -93,6 +94,7 @@ class Leaseholder:
         compile_program: Callable[[bytes], Matcher],
         lru: PageLru | None = None,
         pacer: ResolvePacer | None = None,
+        contention: ContentionLog | None = None,
     ) -> None:
         self.state = state
         self.clock = clock
@@ -117,6 +119,7 @@ class Leaseholder:
             time=self.clock.source,
             out=out,
             redispatch=self._redispatch,
+            contention=contention or ContentionLog(clock.source),
         )
         self._commit_wait = CommitWait(self._timestamps, self._locking, out)
 

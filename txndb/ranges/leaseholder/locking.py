@@ -7,11 +7,13 @@ then dispatches the granted requests again and notifies the wounded transactions
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from txndb.clock import TimeSource
 from txndb.errors import SqlError
 from txndb.ids import AttemptId, Timestamp
 from txndb.ranges import api
+from txndb.ranges.contention import ContentionLog
 from txndb.ranges.deadlocks import Deadlocks
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.replies import Reply
@@ -36,6 +38,7 @@ class Locking:
         time: TimeSource,
         out: Outbox,
         redispatch: Callable[[Sequence[Parked]], None],
+        contention: ContentionLog,
     ) -> None:
         self._locks = locks
         self._boundaries = boundaries
@@ -43,6 +46,7 @@ class Locking:
         self._time = time
         self._out = out
         self._redispatch = redispatch
+        self._contention = contention
         self._deadlocks = Deadlocks(locks, out)
         self._readers = Readers(locks, out)
 
@@ -83,11 +87,13 @@ class Locking:
         self, entry: LockEntry, items: list[Item], handle: Handle, request: api.LockingRequest
     ) -> bool:
         """Lock the keys and spans in `items` and return True, or queue the request for them and return False."""
-        if request.wait_policy == api.WaitPolicy.NOWAIT and self.is_taken(entry, items):
+        if request.wait_policy == api.WaitPolicy.NOWAIT and self.is_taken(entry, items, request.statement_id):
             raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self._time.monotonic_us()
         due_us = now_us + request.wait_us if request.wait_us else 0
-        is_granted = self._locks.acquire(entry, items, (handle, request), due_us, request.grace_us)
+        is_granted = self._locks.acquire(
+            entry, items, (handle, request), due_us, request.grace_us, request.statement_id
+        )
         if self._locks.queue and self._readers.has_reader_with_delay():
             # A reader that gets its lock may obstruct the requests that are waiting already.
             for waiter in self._locks.queue if is_granted and entry.yield_policy else entry.waiters:
@@ -95,16 +101,23 @@ class Locking:
             self._waits.add_deadline(now_us + ASK_AGAIN_US)
         if is_granted:
             return True
+        for waiter in entry.waiters:
+            if waiter.on_end is None and (conflict := self._locks.conflict_of(waiter)) is not None:
+                waiter.on_end = partial(
+                    self._contention.end_wait, conflict, self._contention.begin_wait(conflict)
+                )
         for check_us in (self._deadlocks.on_wait(entry, now_us), due_us):
             if check_us:
                 self._waits.add_deadline(check_us)
         return False
 
-    def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
+    def is_taken(self, entry: LockEntry, items: list[Item], statement_id: int) -> bool:
         """Whether a request that does not wait must do without these locks. Readers in its way are told so (K10)."""
         is_taken = self._locks.is_taken(entry, items)
         if is_taken and self._readers.has_reader_with_delay():
-            self._readers.report_obstruction(LockRequest(entry, items), self._time.monotonic_us())
+            self._readers.report_obstruction(
+                LockRequest(entry, items, statement_id), self._time.monotonic_us()
+            )
         return is_taken
 
     def begin_commit(self, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
@@ -202,6 +215,8 @@ class Locking:
             granted = locks.granted
             locks.granted = []
             for entry, waiters in wounded:
+                if entry.wounded_for is not None:
+                    self._contention.count_abort(entry.wounded_for)
                 response = self.explain_loss(entry.attempt, key=b"", reason="")
                 self._respond(waiters, response)
                 self._out.append(NotifyWounded(entry, response))

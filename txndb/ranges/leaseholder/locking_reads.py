@@ -63,6 +63,7 @@ class LockingReads:
             return self._locking.explain_loss(request.txn.attempt, keys[0])
         if mode == compat.FREE_ONLY:
             return self._get_skip_locked(request, entry, handle)
+        entry.origins.add_keys(request.statement_id, mode, keys)
         if request.escalate and self._try_span(entry, min(keys), max(keys) + b"\0", mode):
             return self._read_locked(request, entry, is_escalated=True)
         if len(keys) < RUN_MIN and self._locks.are_unwanted(keys, mode):
@@ -108,7 +109,7 @@ class LockingReads:
         skipped: list[bytes] = []
         for keys in group_with_existence_keys(request.keys):
             if not locks.are_unwanted(keys, mode) and self._locking.is_taken(
-                entry, items_of_keys(keys, mode)
+                entry, items_of_keys(keys, mode), request.statement_id
             ):
                 skipped += keys
             else:
@@ -139,6 +140,7 @@ class LockingReads:
             return self._locking.explain_loss(request.txn.attempt, request.start)
         page = self._reader.page(request, TIMESTAMP_MAX)
         start, end = page.covered(request.start, request.end, request.reverse)
+        entry.origins.add_span(request.statement_id, request.mode, start, end)
         is_escalated = (
             request.escalate and len(page.rows) >= RUN_MIN and self._try_span(entry, start, end, EXCLUSIVE)
         )
@@ -146,6 +148,8 @@ class LockingReads:
         is_optimistic = request.allow_optimistic and self._should_skip_span_lock(request, entry, start, end)
         if is_optimistic:
             items = [item for item in items if item[1] is None]
+        if request.more:
+            entry.origins.add_span(request.statement_id, request.mode, *api.bounding_span(request))
         for span, next_page in zip(request.more, page.more, strict=False):
             items += _items_of_page(*next_page.covered(*span, request.reverse), next_page, request.mode)
         if not self._locking.acquire(entry, items, handle, request):
@@ -174,6 +178,7 @@ class LockingReads:
         entry = self._locking.open(request.txn, request.token)
         if entry is None:
             return self._locking.explain_loss(request.txn.attempt, request.start)
+        entry.origins.add_span(request.statement_id, EXCLUSIVE, request.start, request.end)
         if not self._locking.acquire(entry, [(request.start, request.end, EXCLUSIVE)], handle, request):
             return DEFERRED
         return api.Values(entry.token, [], Timestamp(0))

@@ -51,6 +51,9 @@ class Prefetching:
             return BUSY
         locks.take(entry, request.keys, EXCLUSIVE)
         locks.take(entry, request.existence_keys, SHARED)
+        entry.origins.add_keys(request.statement_id, EXCLUSIVE, request.keys)
+        if request.existence_keys:
+            entry.origins.add_keys(request.statement_id, SHARED, request.existence_keys)
         if locks.queue:  # The entry may have passed a waiter, which can now wound it (K9).
             locks.pump()
         values, newest = gathered

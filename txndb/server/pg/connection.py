@@ -355,7 +355,7 @@ class PgConnection:
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id
         self._session.inbox.on_arrival = self.stream.wake
-        self._session.attach(handshake.connection(), self._terminate)
+        self._session.attach(handshake.connection(), self._terminate, self._send_notice_now)
         self._session.enable_streaming()
         if self._hand_over is not None:
             self._session.enable_arrow()
@@ -664,6 +664,9 @@ class PgConnection:
             text = f"{inbox.lost} notifications were lost: the connection left too many unread"
             self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text)))
             inbox.lost = 0
+
+    def _send_notice_now(self, notice: Notice) -> None:
+        self.stream.send_ahead(notice_response(notice))
 
     def _send_notices(self) -> None:
         assert self._session is not None

@@ -274,6 +274,13 @@ class PgStream(asyncio.Protocol):
             out.clear()
             self._complete_at = -1
 
+    def send_ahead(self, message: bytes) -> None:
+        """Send a message at once. The queued responses stay queued, so a CommandComplete can still be withdrawn."""
+        if self._transport is not None and not self.gone:
+            self._transport.write(
+                message if self._encoding is None else transcode_responses(message, self._encoding)
+            )
+
     def hang_up(self, last: bytes = b"") -> None:
         """Close the connection, after sending `last` if the client is still there."""
         assert self._transport is not None

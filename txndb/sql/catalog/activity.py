@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from txndb.ranges.contention import Conflict
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 
 AdvisoryLock = tuple[bytes, bool]
@@ -75,6 +76,10 @@ class SessionState(msgspec.Struct, kw_only=True):
     """A number that identifies the lock request on which the session is waiting, or 0 if there is none."""
     defining: bool = False
     """Whether the session is committing DDL, which may wait for any older transaction (rule D2)."""
+    blocked_ddl_age: int = 0
+    """The `age` of the last DDL that has had to wait for this transaction."""
+    has_only_read: bool = False
+    """Whether the transaction could yield its locks (rule K10)."""
     is_queued: bool = False
     """Whether its statement waits for admission."""
     snapshots: dict[str, int] = {}
@@ -93,6 +98,7 @@ class RowLocks(msgspec.Struct, frozen=True):
     table_id: int
     exclusive: bool
     blockers: tuple[bytes, ...] = ()
+    conflict: Conflict | None = None
 
 
 class MemoryUse(msgspec.Struct, frozen=True):
@@ -164,6 +170,11 @@ def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
     return first in seen
 
 
+def _hash_of(text: str) -> int:
+    digest = blake2b(text.encode(errors="replace"), digest_size=8).digest()
+    return int.from_bytes(digest, "big", signed=True)
+
+
 class StatementKey(NamedTuple):
     """The key by which pg_stat_statements groups executions. `text` is the statement with its constants replaced."""
 
@@ -173,8 +184,12 @@ class StatementKey(NamedTuple):
 
     @property
     def query_id(self) -> int:
-        digest = blake2b(self.text.encode(errors="replace"), digest_size=8).digest()
-        return int.from_bytes(digest, "big", signed=True)
+        return _hash_of(self.text)
+
+    @property
+    def statement_id(self) -> int:
+        """The id of this key in lock requests, which is the same on all nodes."""
+        return _hash_of(f"{self.role_id} {self.database_id} {self.text}")
 
 
 class StatementCounts(msgspec.Struct, gc=False):

@@ -315,10 +315,14 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether `rows` may pause or wait for I/O, and so must run on a greenlet (`txndb.sql.bridge`)."""
     extension: str = ""
     """The extension that must be installed for the table to exist."""
+    checks_privileges: bool = False
+    """Whether `rows` hides what the user may not see, so that everyone may read this txndb-specific table."""
 
     @property
     def is_public(self) -> bool:
-        """Whether non-superusers may read the table. No txndb-specific table is public."""
+        """Whether non-superusers may read the table."""
+        if self.checks_privileges:
+            return True
         return self.schema in ("pg_catalog", "information_schema") and self.name not in _SECRET
 
 

@@ -10,9 +10,12 @@ from txndb.memory import Owner
 from txndb.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session.api import Notice
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.redaction import for_log
+from txndb.sql.session.registry import PendingWait
+from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -34,6 +37,10 @@ class BackendStatus:
         self._context.info.query = lambda: self.query
         self.on_end: Callable[[], None] | None = None
         """Called to notify the connection that another session has terminated this one."""
+        self.send_notice: Callable[[Notice], None] | None = None
+        """Sends a notice to the client at once. Only a session with a connection has this."""
+        self._explained_us = 0
+        """The start of the last statement that got a notice about its wait."""
 
     @property
     def process_id(self) -> int:
@@ -97,6 +104,8 @@ class BackendStatus:
             report.age = txn.age[0]
             report.no_wound = txn.no_wound
             report.asking = txn.waits.pending_request
+            report.blocked_ddl_age = txn.waits.blocked_ddl_age
+            report.has_only_read = bool(txn.waits.yield_policy)
             report.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
             report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
@@ -120,6 +129,30 @@ class BackendStatus:
             if txn is not None and txn.no_wound and txn.waits.pending_request
             else None
         )
+
+    def unexplained_wait(self) -> PendingWait | None:
+        """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
+        began_us = self._guard.began_us
+        if not self._guard.runs or began_us == self._explained_us or self.send_notice is None:
+            return None
+        if self._context.locks.wanted is not None:
+            return PendingWait(began_us)
+        block = self._open_block()
+        if block is None or block.txn is None:
+            return None
+        request_number = block.txn.waits.pending_request
+        if request_number or (
+            block.lease is not None and block.lease.changes is not None
+        ):  # DDL is committing.
+            return PendingWait(began_us, block.txn.attempt_id, request_number)
+        return None
+
+    def explain_wait(self, notice: Notice) -> None:
+        """Send the running statement's only notice about a wait."""
+        self._explained_us = self._guard.began_us
+        min_level = MESSAGE_LEVELS[self._context.settings.get("client_min_messages")]
+        if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:
+            self.send_notice(notice)
 
     def is_running_for(self, owner: Owner) -> bool:
         """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""

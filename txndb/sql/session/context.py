@@ -235,6 +235,14 @@ class SessionContext:
         tracking.noted = read_set
         self.info.running = block
 
+    def label_locks(self, block: Block, text: str) -> None:
+        """Attribute the lock requests that `block` sends from now on to a statement, for the reports of lock waits."""
+        if block.txn is not None:
+            info = self.info
+            block.txn.waits.statement_id = self.services.statements.id_of(
+                info.role_id, info.database_id, text
+            )
+
     def end_statement(
         self, text: str, plan: Plan | None, spent_us: int, *, failed: bool, calls: int = 1
     ) -> StatementCounts:

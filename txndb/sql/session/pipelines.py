@@ -84,6 +84,7 @@ class _ToResults(Destination[list[Result]]):
         if not may_run_as_set(executable):  # The plan has changed.
             return []
         txn = block.write_txn(executable.kind)
+        transactions.context.label_locks(block, self._source.text)
         values_of = partial(self._source.values, executable)
         with transactions.subtransaction(block):
             try:

@@ -6,21 +6,31 @@ import asyncio
 import math
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError, sql_error
 from txndb.memory import Owner
+from txndb.ranges.contention import ContentionLog
 from txndb.scheduler import Tenant
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.session.api import Notice
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
 from txndb.sqlstate import SqlState
 
 POLL_INTERVAL_S: Final = 0.05
+
+
+class PendingWait(NamedTuple):
+    """Identifies a wait by the start of its statement, and by its transaction attempt and lock request, if any."""
+
+    statement_us: int
+    attempt: bytes = b""
+    request_number: int = 0
 
 
 class RegisteredSession(Protocol):
@@ -51,6 +61,12 @@ class RegisteredSession(Protocol):
         """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
         else None.
         """
+
+    def unexplained_wait(self) -> PendingWait | None:
+        """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
+
+    def explain_wait(self, notice: Notice) -> None:
+        """Send the running statement's only notice about a wait."""
 
     def is_running_for(self, owner: Owner) -> bool:
         """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
@@ -130,7 +146,7 @@ class Sessions:
         self._waiting = {session: request for session in self.here if (request := session.no_wound_request())}
         return any(before.get(session) == request for session, request in self._waiting.items())
 
-    async def end_deadlocks(self) -> None:
+    async def end_deadlocks(self, contention: ContentionLog) -> None:
         """Look for deadlocks across the cluster, and fail the chosen victims on this node with 40P01.
 
         A victim is spared if its lock wait has ended in the meantime.
@@ -143,6 +159,10 @@ class Sessions:
                 blockers = ", ".join(map(str, survey.blocking()[session.process_id]))
                 detail = f"Process {session.process_id} waits for a row; blocked by process {blockers}."
                 session.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
+                attempt_id, _ = request
+                for lock in survey.locks:
+                    if lock.attempt == attempt_id and lock.conflict is not None:
+                        contention.count_abort(lock.conflict)
 
 
 def _signal_function(*, terminate: bool) -> Callable[..., Datum]:

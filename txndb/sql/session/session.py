@@ -168,8 +168,13 @@ class Session:
         """
         self.guard.cancel(client_gone=client_gone)
 
-    def attach(self, connection: Connection, on_end: Callable[[], None]) -> None:
-        """Record the client's connection, and the callback for termination by another session."""
+    def attach(
+        self, connection: Connection, on_end: Callable[[], None], send_notice: Callable[[Notice], None]
+    ) -> None:
+        """Record the client's connection, the callback for termination by another session, and the one that sends a
+        notice while a statement is still running.
+        """
+        self.backend_status.send_notice = send_notice
         self.context.info.connection = connection
         self.backend_status.on_end = on_end
 
@@ -334,6 +339,10 @@ class Session:
         block = self.transactions.current
         result = None
         began_us = self.services.wall_us()
+        if block is None:
+            self.transactions.autocommit_text = source.text
+        else:
+            self.context.label_locks(block, source.text)
         try:
             if block is not None and block.failed:
                 self._check_allowed_after_failure(source)
@@ -664,6 +673,10 @@ class Session:
             block = self.transactions.current
             if block is not None and block.failed:
                 self._check_allowed_after_failure(portal.prepared.source)
+            if block is None:
+                self.transactions.autocommit_text = portal.prepared.source.text
+            else:
+                self.context.label_locks(block, portal.prepared.source.text)
             await self.runner.open_portal(portal, block, max_rows)
             return await self._read_more(portal, max_rows)
         except TxndbError as error:

@@ -36,6 +36,7 @@ class StatementStats(msgspec.Struct):
     succeeded: StatementCounts = msgspec.field(default_factory=StatementCounts)
     failed: StatementCounts = msgspec.field(default_factory=StatementCounts)
     plan: Plan | None = None
+    statement_id: int = 0
 
     @property
     def calls(self) -> int:
@@ -48,6 +49,11 @@ class StatementStats(msgspec.Struct):
     @property
     def longest_us(self) -> int:
         return max(self.succeeded.longest_us, self.failed.longest_us)
+
+
+def _shortened(text: str) -> str:
+    text = with_short_lists(text)
+    return text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
 
 
 class Statements:
@@ -86,9 +92,8 @@ class Statements:
     ) -> StatementCounts:
         """Record `calls` executions of a statement, and return the counts to which their rows are to be added."""
         if len(text) > TEXT_CHARS:
-            text = with_short_lists(text)
+            text = _shortened(text)
             plan = None
-            text = text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
         raw_key = role_id, database_id, text
         stats = self._by_raw_text.get(raw_key) or self._add_entry(raw_key)
         stats.plan = plan
@@ -109,6 +114,11 @@ class Statements:
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
         return counts
 
+    def id_of(self, role_id: int, database_id: int, text: str) -> int:
+        """Return the id for the lock requests of a statement that begins, and keep its text for their reports."""
+        raw_key = role_id, database_id, text if len(text) <= TEXT_CHARS else _shortened(text)
+        return (self._by_raw_text.get(raw_key) or self._add_entry(raw_key)).statement_id
+
     def count_batch(self, statements: int) -> None:
         self._batches += 1
         self._batched += statements
@@ -124,6 +134,7 @@ class Statements:
         role_id, database_id, text = raw_key
         key = StatementKey(role_id, database_id, fingerprint(text))
         stats = self._by_raw_text[raw_key] = self.by_key.setdefault(key, StatementStats())
+        stats.statement_id = stats.statement_id or key.statement_id
         return stats
 
     def report(self) -> StatementReport:

@@ -52,6 +52,8 @@ class Transactions:
         """The age (wound-wait priority) for the next autocommit transaction, such as the age that its statement had in
         a batch.
         """
+        self.autocommit_text = ""
+        """The text of the last statement that began outside a transaction."""
         self._retry_count = 0
         """How many attempts have preceded the latest read-write transaction."""
         self._stream_block: Block | None = None
@@ -151,6 +153,7 @@ class Transactions:
         latest. Otherwise DDL would wait forever for its catalog lease (rule D2).
         """
         self._stream_block = self.new_block()
+        self.context.label_locks(self._stream_block, self.autocommit_text)
         return self._stream_block
 
     def lend(self, block: Block) -> None:
@@ -358,6 +361,8 @@ class Transactions:
             block.must_be_newest = number > 1
             if block.txn is not None:
                 age = block.txn.age
+                if self.autocommit_text:
+                    self.context.label_locks(block, self.autocommit_text)
             try:
                 return await attempt(block)
             except RetryError as error:

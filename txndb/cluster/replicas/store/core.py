@@ -33,6 +33,7 @@ from txndb.raft.types import (
 )
 from txndb.ranges import api
 from txndb.ranges.command import Command
+from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.outputs import (
@@ -90,6 +91,8 @@ class Store:
         table = ReplicaTable()
         self.slots = table.slots
         self.resources = NodeResources(env.page_cache_bytes)
+        self.contention = ContentionLog(env.time)
+        self.resources.contention = self.contention
         self.writer = EngineWriter(env, engine)
         self.capacity = Capacity(env, engine, log, self.resources)
         self.flush_loop = FlushLoop(
@@ -278,7 +281,9 @@ class Store:
         self._owner.wound_notice(output.entry, output.why)
 
     def _ask_to_yield(self, slot: Slot, output: AskToYield) -> None:
-        request = YieldRequest(slot.replica.range_id, output.reader.attempt, output.key, output.is_urgent)
+        request = YieldRequest(
+            slot.replica.range_id, output.reader.attempt, output.key, output.is_urgent, output.conflict
+        )
         self._owner.ask_to_yield(output.reader.gateway, request)
 
     def _send_probe(self, slot: Slot, output: SendProbe) -> None:

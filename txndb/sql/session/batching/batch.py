@@ -222,6 +222,8 @@ class WriteBatch(Batch):
         self._txn: Txn = block.txn
         self._txn.waits.no_wound = members[0].no_wound
         self._txn.is_batch = len(members) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
+        if queue.busy_key or len(members) == 1:  # Otherwise one request serves unrelated statements.
+            members[0].context.label_locks(block, members[0].source.text)
         self._values: dict[bytes, bytes | None] = {}
         """The current value of each key that the batch has read, including the writes of its finished statements."""
         self._locks: dict[bytes, Lock] = {}

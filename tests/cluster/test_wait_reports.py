@@ -1,0 +1,159 @@
+"""Lock waits explain themselves, by a notice to the waiting client and in `txndb_internal.contention`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
+from txndb.errors import RetryError, SqlError
+from txndb.ranges import contention
+from txndb.sim.clients import SimConnection
+from txndb.sql.catalog.activity import Connection
+from txndb.sql.session.api import Notice
+from txndb.sql.session.session import Session
+from txndb.versions import Since
+
+READ = "SELECT v FROM t WHERE k = 1"
+WRITE = "UPDATE t SET v = 5 WHERE k = 1"
+READ_TEXT = "SELECT v FROM t WHERE k = $1"
+WRITE_TEXT = "UPDATE t SET v = $1 WHERE k = $2"
+DELAY = "SET txndb.reader_yield_after = 100"
+PAIRS = "SELECT table_name, waiting_query, blocking_query, waits, aborts FROM txndb_internal.contention"
+
+
+@pytest.fixture(autouse=True)
+def _disposed() -> Iterator[None]:
+    yield
+    dispose_worlds()
+
+
+def listening(world: LeaseWorld, node: int) -> tuple[SimConnection, list[Notice]]:
+    """Return a session, and the list of the notices that it gets while a statement runs."""
+    notices: list[Notice] = []
+
+    async def attach(session: Session) -> None:
+        session.attach(Connection(), lambda: None, notices.append)
+
+    connection = world.connect(node)
+    world.run(connection.run(attach))
+    return connection, notices
+
+
+def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transaction() -> None:
+    world = leased()
+    holder = world.connect(2)
+    waiter, notices = listening(world, 3)
+    for held, wanted, remedy in (
+        (READ, WRITE, "txndb.reader_yield_after"),
+        (WRITE, WRITE, "idle_in_transaction_session_timeout"),
+        (READ, "ALTER TABLE t ADD w INT", "txndb.reader_yield_after"),
+        (
+            "SELECT pg_advisory_xact_lock(1)",
+            "SELECT pg_advisory_lock(1)",
+            "idle_in_transaction_session_timeout",
+        ),
+    ):
+        [(pid,)] = world.execute(holder, "BEGIN", held, "SELECT pg_backend_pid()")
+        waiting = world.start(waiter.execute(wanted))
+        world.wait(0.95)
+        assert not notices
+        world.wait(0.3)
+        notice = notices.pop()
+        assert notice.message == f"waiting for process {pid}, which is idle in a transaction"
+        assert remedy in notice.hint
+        world.wait(1.1)
+        world.execute(holder, "COMMIT")
+        world.finish(waiting)
+        assert not notices
+
+
+def test_notice_names_the_end_of_a_chain_of_waits_once_that_is_idle() -> None:
+    world = leased(tables=("t", "u"))
+    holder = world.connect(1)
+    middle, suppressed = listening(world, 2)
+    last, notices = listening(world, 3)
+    [(pid,)] = world.execute(holder, "BEGIN", WRITE, "SELECT pg_backend_pid()")
+    world.execute(middle, "SET client_min_messages = warning", "BEGIN", "DELETE FROM u")
+    world.start(middle.execute(WRITE))
+    world.start(last.execute("DELETE FROM u"))
+    world.execute(holder, "SELECT pg_sleep(2)")
+    assert not notices
+    world.wait(1.7)
+    assert [str(pid) in notice.message for notice in notices] == [True]
+    assert not suppressed
+
+
+def test_table_names_the_statement_that_took_the_lock_and_counts_a_write_after_a_yield() -> None:
+    world = leased()
+    reader = world.connect(2)
+    world.execute(reader, DELAY, "BEGIN", "SELECT FROM t WHERE k > 5", READ, "SELECT FROM t WHERE k = 2")
+    world.at(3, WRITE)
+    assert world.at(2, PAIRS) == [("t", WRITE_TEXT, READ_TEXT, 1, 0)]
+    [(total_ms, longest_ms)] = world.at(3, "SELECT total_wait_ms, max_wait_ms FROM txndb_internal.contention")
+    assert 95 < total_ms == longest_ms < 110
+    with pytest.raises(RetryError):
+        world.execute(reader, WRITE)
+    assert world.at(1, PAIRS) == [("t", WRITE_TEXT, READ_TEXT, 1, 1)]
+
+
+def test_table_names_an_insert_that_has_locked_its_parent_row() -> None:
+    world = leased()
+    world.at(
+        1, "CREATE TABLE child (k INT PRIMARY KEY REFERENCES t)", "BEGIN", "INSERT INTO child VALUES (1)"
+    )
+    world.start(world.connect(2).execute("DELETE FROM t"))
+    world.wait(0.1)
+    assert world.at(3, PAIRS) == [("t", "DELETE FROM t", "INSERT INTO child VALUES ($1)", 1, 0)]
+
+
+def test_table_counts_the_victim_of_a_deadlock_at_both_isolation_levels() -> None:
+    world = leased(tables=("t", "u"))
+    first = world.connect(2)
+    second = world.connect(3)
+
+    async def finish(connection: SimConnection, sql: str) -> None:
+        with suppress(RetryError, SqlError):
+            await connection.execute(sql)
+        await connection.execute("ROLLBACK")
+
+    for count, level in enumerate(("SERIALIZABLE", "READ COMMITTED"), 1):
+        world.execute(first, f"BEGIN ISOLATION LEVEL {level}", WRITE)
+        world.execute(second, f"BEGIN ISOLATION LEVEL {level}", "DELETE FROM u")
+        waiting = world.start(finish(first, "DELETE FROM u"))
+        world.run(finish(second, WRITE))
+        world.finish(waiting)
+        assert world.at(1, "SELECT sum(aborts) FROM txndb_internal.contention") == [(count,)]
+    assert sorted(row[:3] for row in world.at(1, PAIRS)) == [
+        ("t", WRITE_TEXT, WRITE_TEXT),
+        ("u", "DELETE FROM u", "DELETE FROM u"),
+    ]
+
+
+def test_table_shows_a_role_only_the_statements_that_it_may_watch() -> None:
+    world = leased()
+    world.at(1, "CREATE ROLE ann", "CREATE ROLE bob", "GRANT ALL ON t TO ann")
+    world.at(2, DELAY, "BEGIN", READ)
+    world.at(3, "SET ROLE ann", WRITE)
+    own_part = [("t", WRITE_TEXT, "<insufficient privilege>", 1, 0)]
+    assert world.at(1, "SET ROLE ann", PAIRS) == own_part
+    assert world.at(1, "SET ROLE bob", PAIRS) == []
+    assert world.at(1, "GRANT ann TO bob", "SET ROLE bob", PAIRS) == own_part
+    assert world.at(1, "GRANT pg_read_all_stats TO bob", "SET ROLE bob", PAIRS) == world.at(1, PAIRS)
+    with pytest.raises(SqlError, match="permission denied"):
+        world.at(1, "SET ROLE ann", "TABLE txndb_internal.nodes")
+
+
+def test_log_is_bounded_in_size_and_age_and_is_local_in_an_old_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = LeaseWorld(binary_version=Since.CONTENTION - 1)
+    for table_id in range(contention.CONFLICTS_MAX + 5):
+        world.node(1).contention.count_abort(contention.Conflict(table_id, 0, 0))
+    summary = "SELECT count(*), min(table_id::int) FROM txndb_internal.contention"
+    assert world.at(1, summary) == [(contention.CONFLICTS_MAX, 5)]
+    assert world.at(2, summary) == [(0, None)]
+    monkeypatch.setattr(contention, "REMEMBERED_US", 1000)
+    assert world.at(1, summary) == [(0, None)]

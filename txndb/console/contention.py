@@ -1,0 +1,76 @@
+"""The web console's page of recent lock waits and aborts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from txndb.cluster.node import Node
+from txndb.console.catalog import CatalogReader, name_of
+from txndb.console.markup import Html, state, table, tag
+from txndb.console.peers import Answers, members_of, reachable
+from txndb.console.query import Query
+from txndb.console.units import duration
+from txndb.ranges.contention import ConflictCounts
+from txndb.sql.catalog.activity import StatementKey
+from txndb.versions import Since
+
+_PAIRS_PER_PAGE: Final = 25
+_ORDERS: Final[dict[str, Callable[[ConflictCounts], int]]] = {
+    "total wait": lambda counts: counts.wait_us,
+    "longest": lambda counts: counts.longest_wait_us,
+    "waits": lambda counts: counts.waits,
+    "aborts": lambda counts: counts.aborts,
+    "last seen": lambda counts: counts.last_us,
+}
+_NOTE: Final = (
+    "The blocking statement took the lock, and its transaction kept it. If that statement only reads, "
+    "txndb.reader_yield_after can shorten the wait."
+)
+
+
+class ContentionPage:
+    """Renders the conflicts of all nodes."""
+
+    def __init__(self, node: Node, reader: CatalogReader) -> None:
+        self._node = node
+        self._reader = reader
+
+    async def page(self, query: Query) -> object:
+        node = self._node
+        entries, answered = await node.sql.contention.collect([member.node for member in reachable(node)])
+        catalog = await self._reader.catalog()
+        now_us = node.env.time.wall_us()
+        order = _ORDERS[query.choice("sort", _ORDERS)]
+        shown, pages = query.paginate(
+            sorted(entries, key=lambda entry: -order(entry.counts)), _PAIRS_PER_PAGE
+        )
+        rows = [
+            (
+                name_of(catalog, table_id),
+                _statement(waiting),
+                _statement(blocking),
+                duration(counts.wait_us),
+                duration(counts.longest_wait_us),
+                f"{counts.waits:,}",
+                f"{counts.aborts:,}",
+                f"{duration(max(0, now_us - counts.last_us))} ago",
+            )
+            for table_id, waiting, blocking, counts in shown
+        ]
+        missing = [member.node for member in members_of(node) if member.node not in answered]
+        is_upgraded = node.version_in_use >= Since.CONTENTION
+        answers: Answers[None] = Answers({}, missing, []) if is_upgraded else Answers({}, [], missing)
+        pairs = table(
+            f"Recent lock waits and aborts ({len(entries):,})",
+            ("table", "*waiting statement", "*blocking statement", *(f">{name}" for name in _ORDERS)),
+            rows,
+            "No statement has waited for a lock in the last hour.",
+            note=_NOTE,
+            links=query.sort_links(_ORDERS),
+        )
+        return answers.notice("lock waits"), tag("div", pairs, class_="pairs"), pages
+
+
+def _statement(statement: StatementKey | None) -> Html:
+    return state("unknown", "quiet") if statement is None else tag("code", statement.text)
