@@ -194,6 +194,25 @@ def test_reader_that_has_lost_a_lock_releases_the_others_and_fails() -> None:
         world.execute(reader, "COMMIT")
 
 
+def test_idle_reader_that_was_wounded_releases_its_other_locks_after_its_delay() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_A, READ_B)
+    (attempt,) = world.node(2).transactions.values()
+    attempt.on_wound("its gateway did not answer")
+    world.at(3, "SET lock_timeout = '200ms'", WRITE_B)
+    with pytest.raises(RetryError):
+        world.execute(reader, "COMMIT")
+
+
+def test_reader_commits_after_a_yield_although_its_session_empties_a_table_on_commit() -> None:
+    world = two_tables()
+    reader = session(
+        world, 2, "CREATE TEMP TABLE scratch (k INT) ON COMMIT DELETE ROWS", DELAY, "BEGIN", READ_A
+    )
+    world.at(3, WRITE_A)
+    assert world.execute(reader, "COMMIT", "INSERT INTO scratch VALUES (1)", "TABLE scratch") == []
+
+
 def test_cursor_and_savepoints_continue_at_the_snapshot() -> None:
     world = two_tables()
     world.at(1, "INSERT INTO a VALUES (2, 0), (3, 0)", "ALTER TABLE a SPLIT AT VALUES (2), (3)")

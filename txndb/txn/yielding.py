@@ -35,7 +35,7 @@ def _has_only_read(attempt: Attempt) -> bool:
 def on_obstruction(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> None:
     """Note that the attempt is in another transaction's way at `key`. The first call starts its delay, if any."""
     has_delay = attempt.waits.yield_policy == api.YieldPolicy.AFTER_DELAY
-    if has_delay and attempt.yield_timer is None and attempt.can_commit:
+    if has_delay and attempt.yield_timer is None and not attempt.state.has_ended:
         attempt.yield_timer = asyncio.get_running_loop().call_later(
             attempt.yield_after_us / 1e6, try_yield, gateway, attempt, key
         )
@@ -44,12 +44,13 @@ def on_obstruction(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> None
 def try_yield(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> bool:
     """Make the attempt yield, if it can. Return whether it is about to release its locks without being wounded.
 
-    If so, its last use of the catalog lease is already recorded, so DDL need not wait for it (rule D4).
+    If so, its last use of the catalog lease is already recorded, so DDL need not wait for it (rule D4). A reader
+    that has already lost a lock fails, but releases its other locks.
     """
     if attempt.yield_ts:
         return True
     lease = attempt.yield_lease
-    if lease is None or not _has_only_read(attempt) or attempt.wound is not None:
+    if lease is None or not _has_only_read(attempt):
         return False
     if attempt.state.phase is not Phase.ACTIVE:
         return attempt.state.protocol is CommitProtocol.READ_ONLY
