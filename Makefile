@@ -101,6 +101,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/realsizes.py
 	$(BIN)/python bench/large.py
 	$(BIN)/python bench/aged.py
+	$(BIN)/python bench/everyday.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/overload.py
 	$(BIN)/python bench/overload.py --nodes 3
