@@ -136,7 +136,7 @@ class SimConnection:
             return session
 
         session = await self._remote(log_in)
-        self._node_session = cast(Session, session)
+        self._node_session = session if isinstance(session, Session) else None
         self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
