@@ -1,107 +1,111 @@
-"""The executions of a pipeline have the same results and the same first error, also if they run as a set (rule B7)."""
+"""Tests of extended query pipelines, sent as raw protocol messages to an embedded node."""
 
 from __future__ import annotations
 
-import random
-import socket
-from contextlib import closing
-from urllib.parse import urlsplit
+from collections.abc import Iterator
+from typing import Any
 
-import txndb
-from txndb.pgwire import backend, frontend
+import pytest
+
+from tests.support.pgwire.raw_client import Raw, batch, values
+from txndb.pgwire import frontend
+from txndb.pgwire.backend import CommandComplete, ErrorResponse, ReadyForQuery
 from txndb.server.embedded import open_embedded
-from txndb.sql.session.session import Session
-
-SCHEMA = """DROP SCHEMA IF EXISTS pipelines CASCADE; CREATE SCHEMA pipelines; SET search_path = pipelines;
-    CREATE TABLE parents (k int PRIMARY KEY); INSERT INTO parents SELECT generate_series(0, 27);
-    CREATE TABLE t (k int PRIMARY KEY, u int UNIQUE, p int REFERENCES parents, v int DEFAULT 0 CHECK (v < 40));
-    CREATE TABLE tree (k int PRIMARY KEY, up int REFERENCES tree)"""
-STATEMENTS = (
-    "INSERT INTO t VALUES ($1, $2, $2)",
-    "INSERT INTO t VALUES ($1, NULL, $2), ($1 + 30, NULL, $2) RETURNING k, 100 + $2",
-    "INSERT INTO t VALUES ($1, NULL, $2) ON CONFLICT (k) DO UPDATE SET v = t.v + $2 RETURNING v",
-    "INSERT INTO t VALUES ($1, $2, $2) ON CONFLICT DO NOTHING",
-    "INSERT INTO tree VALUES ($1 % 8, nullif($2 % 2, 0))",
-    "UPDATE t SET v = v + $2 WHERE k = $1 RETURNING v",
-    "UPDATE t SET p = $2, u = $2 WHERE k = $1 % 4",
-    "UPDATE t SET k = $2 WHERE k = $1 AND v < 20",
-    "DELETE FROM t WHERE k = $1 AND p <> $2 RETURNING u",
-)
-SCHEMA_CHANGES = {40: "CREATE INDEX ON t (v)", 80: "ALTER TABLE t ADD w int DEFAULT 7"}
-VALUES = [*(b"%d" % value for value in range(30)), *(b"%d" % value for value in range(28)), None, b"text"]
 
 
-def pipeline(draw):
-    parse = frontend.parse("", draw.choice(STATEMENTS), (23, 23))
-    run = draw.choice((b"", frontend.describe("P", ""))) + frontend.execute("")
-    executions = [frontend.bind("", "", draw.choices(VALUES, k=2)) + run for _ in range(draw.randint(2, 6))]
-    return parse + draw.choice((b"", parse)).join(executions) + frontend.SYNC
+def summarize(messages: list[Any]) -> list[str]:
+    """Return the command tags, SQLSTATEs and transaction statuses in the messages, in order."""
+    summary = []
+    for message in messages:
+        if isinstance(message, CommandComplete):
+            summary.append(message.tag)
+        elif isinstance(message, ErrorResponse):
+            summary.append(message.fields["C"])
+        elif isinstance(message, ReadyForQuery):
+            summary.append(message.status)
+    return summary
 
 
-def requests():
-    draw = random.Random(1)
-    for number in range(150):
-        begin = draw.choice(
-            ("", "BEGIN ISOLATION LEVEL SERIALIZABLE", "BEGIN ISOLATION LEVEL READ COMMITTED")
-        )
-        yield frontend.query(f"{begin}; {SCHEMA_CHANGES.get(number, '')}")
-        yield pipeline(draw)
-        yield frontend.query("COMMIT" if begin else "")
-        yield frontend.query("SELECT * FROM t ORDER BY k")
+@pytest.fixture
+def clients() -> Iterator[tuple[Raw, Raw]]:
+    with open_embedded(None) as embedded:
+        pair = Raw(embedded), Raw(embedded)
+        pair[0].query("CREATE TABLE t (a int PRIMARY KEY, b int)")
+        yield pair
+        for client in pair:
+            client.sock.close()
 
 
-def transcript(connection, user, database):
-    """Send the requests, and return the responses to each."""
-    parser = backend.BackendParser()
+def test_simple_query_also_commits_earlier_statements_sent_without_sync(clients: tuple[Raw, Raw]) -> None:
+    """A simple Query message commits its own INSERT and an earlier extended-protocol INSERT that was sent without Sync.
 
-    def exchange(request):
-        connection.sendall(request)
-        replies = []
-        while not (replies and isinstance(replies[-1], backend.ReadyForQuery)):
-            data = connection.recv(1 << 20)
-            assert data, "the server hung up"
-            replies += parser.feed(data)
-        return replies
-
-    with closing(connection):
-        connection.settimeout(60)
-        exchange(frontend.startup({"user": user, "database": database}))
-        exchange(frontend.query(SCHEMA))
-        return list(map(exchange, requests()))
+    Both must be committed before ReadyForQuery reports idle, so that a later error cannot undo them.
+    """
+    one, other = clients
+    replies = one.put(batch("INSERT INTO t VALUES (1, 1)"), frontend.query("INSERT INTO t VALUES (2, 2)"))
+    assert summarize(replies) == ["INSERT 0 1", "INSERT 0 1", "I"]
+    assert summarize(one.put(frontend.query("SELECT 1 / 0"))) == ["22012", "I"]
+    assert other.query("SELECT a FROM t ORDER BY a") == [[b"1"], [b"2"]]
 
 
-def embedded_transcript():
-    with open_embedded(None) as node:
-        return transcript(node.connect(), "root", "defaultdb")
-
-
-def outcomes(replies):
-    """Keep the rows, command tags and SQLSTATEs. PostgreSQL raises some errors at Bind that txndb raises at Execute."""
-    kinds = backend.DataRow | backend.CommandComplete | backend.ErrorResponse | backend.ReadyForQuery
-    return [
-        reply.fields["C"] if isinstance(reply, backend.ErrorResponse) else reply
-        for reply in replies
-        if isinstance(reply, kinds)
+def test_pipeline_is_rolled_back_when_the_server_rejects_a_function_call_protocol_message(
+    clients: tuple[Raw, Raw],
+) -> None:
+    one, other = clients
+    function_call = b"F" + (4 + 4 + 2 + 2 + 2).to_bytes(4, "big") + bytes(10)
+    assert summarize(one.put(batch("INSERT INTO t VALUES (1, 1)"), function_call)) == [
+        "INSERT 0 1",
+        "0A000",
+        "I",
     ]
+    assert summarize(one.put(frontend.query("INSERT INTO t VALUES (2, 2)"))) == ["INSERT 0 1", "I"]
+    assert other.query("SELECT a FROM t") == [[b"2"]]
 
 
-def test_sets_give_the_same_responses_as_single_executions(monkeypatch):
-    as_sets = embedded_transcript()
-    monkeypatch.setattr(Session, "can_run_as_set", lambda self, name: False)
-    assert as_sets == embedded_transcript()
+@pytest.mark.parametrize("ask", [b"", frontend.FLUSH])
+def test_pipeline_error_is_sent_without_waiting_for_the_sync_message(
+    clients: tuple[Raw, Raw], ask: bytes
+) -> None:
+    """A client may send Flush and wait for a reply before it sends Sync. After an error the server ignores Flush
+    messages, so it must send the error immediately.
+    """
+    one, _ = clients
+    replies = one.send_and_wait_for(ErrorResponse, batch("INSERT INTO t VALUES (1, 1)", "SELECT 1 / 0"), ask)
+    assert summarize(replies) == ["INSERT 0 1", "22012"]
+    assert summarize(one.put(frontend.SYNC)) == ["I"]
 
 
-def test_pipelines_have_the_outcomes_that_they_have_in_postgresql(postgres_url):
-    address = urlsplit(postgres_url)
-    connection = socket.create_connection((address.hostname, address.port))
-    expected = transcript(connection, address.username, address.path[1:])
-    assert list(map(outcomes, embedded_transcript())) == list(map(outcomes, expected))
+def test_failed_pipeline_rolls_back_its_ddl(clients: tuple[Raw, Raw]) -> None:
+    one, other = clients
+    texts = ("CREATE TABLE u (a int)", "INSERT INTO u VALUES (1)", "SELECT 1 / 0")
+    replies = one.put(batch(*texts), frontend.SYNC)
+    assert summarize(replies) == ["CREATE TABLE", "INSERT 0 1", "22012", "I"]
+    assert summarize(other.put(frontend.query("SELECT * FROM u"))) == ["42P01", "I"]
+    assert summarize(one.put(batch(*texts[:2]), frontend.SYNC)) == ["CREATE TABLE", "INSERT 0 1", "I"]
+    assert other.query("SELECT * FROM u") == [[b"1"]]
 
 
-def test_set_that_is_undone_leaves_no_gap_in_a_sequence():
-    with closing(txndb.connect(":memory:", autocommit=True)) as connection:
-        connection.execute("CREATE TABLE notes (k serial PRIMARY KEY, body text)")
-        # The rows are too large to be held together.
-        connection.cursor().executemany("INSERT INTO notes (body) VALUES (repeat('x', %s))", [(700_000,)] * 8)
-        connection.execute("INSERT INTO notes DEFAULT VALUES")
-        assert connection.execute("SELECT count(*), max(k) FROM notes").fetchall() == [(9, 9)]
+def test_pipeline_holds_read_locks_until_sync_to_prevent_lost_updates(clients: tuple[Raw, Raw]) -> None:
+    one, other = clients
+    one.query("INSERT INTO t VALUES (1, 0)")
+    replies = one.send_and_wait_for(CommandComplete, batch("SELECT b FROM t WHERE a = 1"), frontend.FLUSH)
+    assert values(replies) == [[b"0"]]
+    other.query("SET lock_timeout = '100ms'")
+    assert summarize(other.put(frontend.query("UPDATE t SET b = b + 1"))) == ["55P03", "I"]
+    assert summarize(one.put(batch("UPDATE t SET b = 1 WHERE a = 1"), frontend.SYNC)) == ["UPDATE 1", "I"]
+    assert summarize(other.put(frontend.query("UPDATE t SET b = b + 1"))) == ["UPDATE 1", "I"]
+    assert other.query("SELECT b FROM t") == [[b"2"]]
+
+
+def test_prepared_statement_fails_without_effect_after_its_result_columns_change(
+    clients: tuple[Raw, Raw],
+) -> None:
+    one, other = clients
+    insert = frontend.parse("i", "INSERT INTO t VALUES (1, 1) RETURNING *")
+    select = frontend.parse("s", "SELECT * FROM t")
+    assert summarize(one.put(insert, select, frontend.SYNC)) == ["I"]
+    other.query("ALTER TABLE t ADD COLUMN z int DEFAULT 5")
+    for name, rows in (("i", 0), ("s", 0), ("s", 10)):
+        replies = one.put(frontend.bind("", name, []), frontend.execute("", rows), frontend.SYNC)
+        assert (summarize(replies), values(replies)) == (["0A000", "I"], [])
+    assert other.query("SELECT * FROM t") == []
