@@ -47,6 +47,8 @@ def test_timeout_interrupts_work_on_a_large_value(conn: txndb.Connection, value:
         other.execute("SET statement_timeout = '30ms'")
         for _ in range(2):  # The second execution has a cached plan, and starts in a batch.
             assert _sqlstate(other, f"SELECT 1 / ({value} IS NULL)::int FROM t WHERE k = 1") == "57014"
+        # This needs nearly all of the memory, so the interrupted statements must have released theirs.
+        assert conn.execute("SELECT length(repeat('x', 66 * n)) FROM t").fetchall() == [(66_000_000,)]
 
 
 def test_timeout_interrupts_the_parsing_of_a_parameter_or_literal(conn: txndb.Connection) -> None:

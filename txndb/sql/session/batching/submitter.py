@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from txndb.datum import Datum
-from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError
+from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError, drop_tracebacks
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import Outcome, Result, command_tag
@@ -118,6 +118,7 @@ class Submitter:
 
     def _leave(self, member: Member) -> None:
         member.undo()
+        drop_tracebacks(member.error)
         self._member = None
         self.unbatched = member
         self._guard.end_batched()
