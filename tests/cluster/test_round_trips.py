@@ -159,6 +159,28 @@ def test_B7_waiting_pipeline_holds_only_the_rows_before_the_one_that_it_waits_fo
     assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(5,)]
 
 
+@both_levels
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO children VALUES ($1 + 10, NULL, $1)",
+        "INSERT INTO children VALUES ($1 + 10, NULL, $1) ON CONFLICT DO NOTHING",
+        "UPDATE children SET a = $1 WHERE k = $1",
+    ],
+)
+def test_B7_pipeline_waits_for_a_locked_parent_without_holding_its_later_rows(begin, sql):
+    world, first, second = shop()
+    world.execute(
+        first, "INSERT INTO children VALUES (1), (2)", begin, "SELECT FROM parents WHERE k = 1 FOR UPDATE"
+    )
+    world.execute(second, begin)
+    waiting = world.start(second.pipeline(sql, [(1,), (2,)]))
+    world.wait(0.1)
+    world.execute(first, "DELETE FROM children WHERE k = 2", "INSERT INTO children VALUES (12)", "ROLLBACK")
+    world.finish(waiting)
+    assert world.execute(second, "COMMIT", "SELECT sum(a) FROM children") == [(3,)]
+
+
 def test_rollback_to_a_savepoint_forgets_the_values_and_parents_that_it_unlocks():
     world, first, second = shop()
     insert = "INSERT INTO children VALUES (1, 1, 5, NULL)"

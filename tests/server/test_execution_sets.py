@@ -105,3 +105,11 @@ def test_set_that_is_undone_leaves_no_gap_in_a_sequence():
         connection.cursor().executemany("INSERT INTO notes (body) VALUES (repeat('x', %s))", [(700_000,)] * 8)
         connection.execute("INSERT INTO notes DEFAULT VALUES")
         assert connection.execute("SELECT count(*), max(k) FROM notes").fetchall() == [(9, 9)]
+
+
+def test_upserts_draw_from_a_sequence_in_order():
+    with closing(txndb.connect(":memory:", autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (k int PRIMARY KEY, v serial)")
+        upsert = "INSERT INTO t VALUES (%s) ON CONFLICT (k) DO UPDATE SET v = DEFAULT"
+        connection.cursor().executemany(upsert, [(1,), (1,), (3,)])
+        assert connection.execute("SELECT * FROM t ORDER BY k").fetchall() == [(1, 3), (3, 4)]

@@ -371,6 +371,9 @@ class Txn(ReadView, Protocol):
     def has_yielded(self) -> bool:
         """Whether the transaction has become a snapshot."""
 
+    async def release_unused_locks(self, mark: LockMark) -> None:
+        """Release the key locks taken since `mark`. Nothing that was read under them may have had any effect."""
+
     def commit_within(self, validity: Validity) -> None:
         """Require the commit timestamp to lie within `validity`, normally the catalog lease (rule D1).
 

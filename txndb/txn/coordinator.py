@@ -259,6 +259,9 @@ class Transaction:
     async def downgrade_locks(self, mark: LockMark) -> None:
         await unlocking.downgrade_since(self._gateway, self.attempt, mark)
 
+    async def release_unused_locks(self, mark: LockMark) -> None:
+        await unlocking.release_unused_since(self._gateway, self.attempt, mark)
+
     # --- the commit timestamp
 
     @property

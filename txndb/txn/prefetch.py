@@ -16,6 +16,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
 from txndb.txn.dispatch import split_and_send, split_keys
 from txndb.txn.locking import Locker
+from txndb.txn.unlocking import release_unused_since
 from txndb.versions import Since
 
 KEYS_MAX: Final = 768
@@ -67,15 +68,15 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
     try:
         answers = await split_and_send(sender, list(modes), split_keys, send, concurrent_if=sender.is_remote)
         is_granted = all(answers)
+        before = footprint.mark() if grants and not is_granted else None
         for grant in grants:
-            if is_granted:
-                _record(locker, grant)
-            else:
-                await _give_back(locker, grant)
+            _record(locker, grant)
     except BaseException:
         for key in asked_keys:
             footprint.add_stray(key)
         raise
+    if before is not None:
+        await release_unused_since(gateway, attempt, before)
     await locker.limit_locks()
     return is_granted
 
@@ -90,32 +91,3 @@ def _record(locker: Locker, grant: _Grant) -> None:
     cache = locker.attempt.footprint.cache
     cache.add(zip(request.keys, response.values, strict=True), response.newest)
     cache.add_parents(response.present)
-
-
-async def _give_back(locker: Locker, grant: _Grant) -> None:
-    """Undo a grant whose values were not used. The attempt keeps the locks that it had before."""
-    attempt = locker.attempt
-    footprint = attempt.footprint
-    sender = locker.gateway.sender
-    keys = footprint.not_exclusive(grant.request.keys + grant.request.existence_keys)
-    if not keys:
-        return
-    was_read = {start for start, end, _ in footprint.spans if end is None}.union(
-        footprint.shared
-    ).__contains__
-    footprint.add_stray(keys[0])
-    attempt.waits.request_count += 1
-    request = api.DowngradeLocks(
-        attempt.meta,
-        grant.response.token,
-        number=attempt.waits.request_count,
-        shared=list(filter(was_read, keys)),
-        freed=list(filterfalse(was_read, keys)),
-        spans=[],
-    )
-    try:
-        await sender.send(keys[0], request, sender.deadline_us())
-    except BaseException:
-        # An abandoned request might release locks that the attempt takes later.
-        attempt.fail("a release of locks was cut short")
-        raise

@@ -8,7 +8,8 @@ key and span that the transaction had locked in the same mode before the savepoi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
 from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
@@ -35,27 +36,58 @@ async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) ->
     exclusive = footprint.undo_since(mark, EXCLUSIVE)
     shared = footprint.undo_since(mark, SHARED)
     keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
-    try:
-        await _send_downgrades(
-            sender, attempt, [(key, None) for key in keys if key not in footprint.exclusive], EXCLUSIVE
-        )
+    points = [(key, None) for key in keys if key not in footprint.exclusive]
+    with _failing_if_interrupted(attempt):
+        await _send_downgrades(sender, attempt, points, still_read=footprint.shared if releases else keys)
         if releases and gateway.version_in_use >= Since.WAIT_POLICIES:
+            await _send_downgrades(sender, attempt, spans_to_release(exclusive, footprint.exclusive))
             await _send_downgrades(
-                sender, attempt, spans_to_release(exclusive, footprint.exclusive), EXCLUSIVE
+                sender, attempt, spans_to_release(shared, footprint.shared), span_mode=SHARED
             )
-            await _send_downgrades(sender, attempt, spans_to_release(shared, footprint.shared), SHARED)
-    except BaseException:
-        # An abandoned request might release locks that the attempt takes later.
-        attempt.fail("a rollback to a savepoint was cut short")
-        raise
     if releases:
         del footprint.spans[mark.spans :]
 
 
+async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
+    """Implement `Txn.release_unused_locks`."""
+    if attempt.waits.no_wound:
+        await downgrade_since(gateway, attempt, mark)
+        return
+    footprint = attempt.footprint
+    later_spans = footprint.spans[mark.spans :]
+    keys = dict.fromkeys(lock for lock in footprint.undo_since(mark, EXCLUSIVE) if isinstance(lock, bytes))
+    keys.update((start, None) for start, end, _ in later_spans if end is None)
+    if not keys:
+        return
+    read_earlier = {start for start, end, _ in footprint.spans[: mark.spans] if end is None and start in keys}
+    points = [(key, None) for key in keys if key not in footprint.exclusive]
+    with _failing_if_interrupted(attempt):
+        await _send_downgrades(gateway.sender, attempt, points, still_read=read_earlier)
+    footprint.spans[mark.spans :] = [
+        (start, end, token) for start, end, token in later_spans if end is not None
+    ]
+    footprint.forget_empty_entries()
+
+
+@contextmanager
+def _failing_if_interrupted(attempt: Attempt) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        # An abandoned request might release locks that the attempt takes later.
+        attempt.fail("a rollback to a savepoint was cut short")
+        raise
+
+
 async def _send_downgrades(
-    sender: Sender, attempt: Attempt, locks: Sequence[api.Span], span_mode: int
+    sender: Sender,
+    attempt: Attempt,
+    locks: Sequence[api.Span],
+    *,
+    span_mode: int = EXCLUSIVE,
+    still_read: Container[bytes] = (),
 ) -> None:
-    """Ask the leaseholders to downgrade or release the single keys in `locks`, and to release the spans in it.
+    """Ask the leaseholders to release `locks`, but to keep a shared lock on the single keys in `still_read`.
 
     The spans are locked in `span_mode`. A request is not resent if its range has split or merged, because keeping a
     lock that is stronger than necessary is safe.
@@ -65,7 +97,7 @@ async def _send_downgrades(
     spans = [(start, end, NO_TOKEN) for start, end in locks]
     for descriptor, part in await split_locks(sender, spans, sender.deadline_us()):
         routing_key, _, _ = part[0]
-        if waits.no_wound:  # The range's entry may be left without a lock.
+        if routing_key not in still_read:  # The range's entry may be left without a lock.
             footprint.add_stray(routing_key)
         for first in range(0, len(part), GET_KEYS_MAX):
             waits.request_count += 1
@@ -80,7 +112,7 @@ async def _send_downgrades(
             for start, end, _ in part[first : first + GET_KEYS_MAX]:
                 if end is not None:
                     request.spans.append((start, end, span_mode))
-                elif waits.no_wound and start not in footprint.shared:
+                elif start not in still_read:
                     request.freed.append(start)
                 else:
                     request.shared.append(start)

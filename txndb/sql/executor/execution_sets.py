@@ -21,6 +21,7 @@ from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.stores import as_list
 from txndb.sql.executor.writer import txn_of
+from txndb.sql.plan.expr import is_volatile
 from txndb.sql.plan.physical import InsertPlan
 from txndb.txn.api import Lock
 from txndb.txn.locking import with_existence_keys
@@ -42,11 +43,12 @@ def may_run_as_set(executable: Executable) -> bool:
     if not executable.is_by_key or not isinstance(operator, ModifyTable):
         return False
     root = executable.plan.root
-    return (
-        not reads_table(root.source)
-        if isinstance(root, InsertPlan)
-        else isinstance(operator.input, LockedPoint)
-    )
+    if not isinstance(root, InsertPlan):
+        return isinstance(operator.input, LockedPoint)
+    # A set computes all VALUES first, so a later clause would draw from a sequence out of turn.
+    assignments = () if root.conflict is None else root.conflict.assignments
+    later = [*(value for _, value in assignments), *(root.returning or ())]
+    return not reads_table(root.source) and not (executable.plan.has_effects and any(map(is_volatile, later)))
 
 
 class ExecutionSet:

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 
 from txndb.datum import Datum
-from txndb.errors import TxndbError
+from txndb.errors import LockTimeoutError, TxndbError
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, may_run_as_set
 from txndb.sql.executor.read_committed import RestartStatementError
 from txndb.sql.session.api import Result, command_tag
@@ -91,13 +91,12 @@ class _ToResults(Destination[list[Result]]):
                 values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
                 with txn.nowait_scope():
                     outcomes = await executable.enter(x, ExecutionSet(executable, x, values).run)
-            except ERRORS_WITHOUT_DATA:
-                raise
-            except (TxndbError, NotASetError, RestartStatementError, RecursionError):
+            except (TxndbError, NotASetError, RestartStatementError, RecursionError) as error:
+                if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
+                    raise
                 del notices[notice_count:]
                 savepoint = await transactions.rollback_to(block, UNNAMED)
-                if block.reads_committed:
-                    await txn.downgrade_locks(savepoint.locks)
+                await txn.release_unused_locks(savepoint.locks)
                 return []
         counts = [count for count, _ in outcomes]
         self.row_count = sum(counts)
