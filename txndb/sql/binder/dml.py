@@ -253,7 +253,7 @@ class DmlBinder:
             if exprs.applies and len(body.rows) == 1:
                 return Project(cols, exprs.take_applies(ValuesRows((), ((),))), stored)
             rows.append(all_inlined(self.st, exprs.applies, stored))
-        return ValuesRows(cols, tuple(rows), self.st.take_row_list(body))
+        return ValuesRows(cols, tuple(rows), self.st.take_row_list(body, rows))
 
     def _expand_stars(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
         """Replace each `(value).*` in a VALUES row with one expression for each field of the value."""

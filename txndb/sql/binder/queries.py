@@ -205,7 +205,7 @@ class QueryBinder:
         cols = tuple(self.st.new_col(e.type, n) for e, n in zip(rows[0], names, strict=True))
         if exprs.applies:
             return self._values_with_subqueries(exprs, rows, cols), names
-        return ValuesRows(cols, tuple(tuple(r) for r in rows), self.st.take_row_list(body)), names
+        return ValuesRows(cols, tuple(tuple(r) for r in rows), self.st.take_row_list(body, rows)), names
 
     def _values_with_subqueries(
         self, exprs: ExprBinder, rows: list[list[Expr]], cols: tuple[Col, ...]

@@ -24,7 +24,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchema
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import RowList
-from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
+from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, walk
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
@@ -312,11 +312,17 @@ class BindContext:
             self.param_types.append(None)
         return Param(self.inferred_type(index - 1) or UNKNOWN, index - 1)
 
-    def take_row_list(self, node: ast.Values) -> RowList | None:
-        """Return the folded list whose patterns are the rows of `node`, if any, and record that it is bound."""
+    def take_row_list(self, node: ast.Values, rows: Sequence[Sequence[Expr]]) -> RowList | None:
+        """Return the folded list whose patterns are the rows of `node`, if any, and record that it is bound.
+
+        A list that reads from an outer query stays unbound, so that the planner unfolds it. That query would evaluate
+        its aggregates, in which the slots have no values.
+        """
         row_list = self.row_lists.get(id(node))
-        if row_list is not None:
-            self.bound_lists |= {row_list}
+        parts = (part for row in rows for cell in row for part in walk(cell))
+        if row_list is None or any(isinstance(part, Param) and part.index >= OUTER_PARAM for part in parts):
+            return None
+        self.bound_lists |= {row_list}
         return row_list
 
     def inferred_type(self, index: int) -> SqlType | None:

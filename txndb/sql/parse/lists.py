@@ -282,8 +282,11 @@ def _cells_of(row: _Form) -> list[_Form]:
     text, oids = row
     cells = []
     at = 0
-    for cell in _CELL.findall(text, 1):
+    position = 1
+    while match := _CELL.match(text, position):
         yield_point()
+        cell = match[1]
+        position = match.end()
         count = cell.count(_MARK)
         cells.append((cell.strip(" \t\n\r"), oids[at : at + count]))
         at += count
