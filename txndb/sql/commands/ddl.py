@@ -49,7 +49,7 @@ async def run_ddl_statement(
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
         return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(
-        lambda own: _ddl_in(session, node, source, own), lock_wait_us=wait_us
+        lambda own: _ddl_in(session, node, source, own, params), lock_wait_us=wait_us
     )
     if outcome.unbuilt:
         await build_indexes(session, None, IndexBuildDetails(outcome.unbuilt), wait_us)
@@ -108,7 +108,7 @@ async def _ddl_in(
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c = await context()
     fired = None
-    if source.variables is not None and isinstance(node, ast.CreateTableAs):
+    if (params or source.variables is not None) and isinstance(node, ast.CreateTableAs):
         c.variables = source.variables
         c.param_types = source.param_types
         c.x.params = params

@@ -249,8 +249,8 @@ def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
     )
 
 
-def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Source:
-    """Return a `Source` for the statement nested in a DECLARE or an EXPLAIN, so that it can be planned by itself."""
+def inner_source(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs, source: Source) -> Source:
+    """Return a `Source` for the statement nested in a utility statement, so that it can be planned by itself."""
     statement = node.statement if isinstance(node, ast.Explain) else node.query
     if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs):
         statement = statement.query

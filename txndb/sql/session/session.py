@@ -537,7 +537,9 @@ class Session:
             self._check_allowed_after_failure(source)
         if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(prepared, source)
-        elif isinstance(node, ast.DeclareCursor):
+        elif isinstance(node, ast.DeclareCursor) or (
+            isinstance(node, ast.CreateTableAs) and "$" in source.text
+        ):
             await self.runner.describe(prepared, inner_source(node, source))
         elif isinstance(node, ast.Explain) and not isinstance(node.statement, ast.Execute):
             await self.runner.describe(prepared, inner_source(node, source))
