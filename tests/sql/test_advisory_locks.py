@@ -5,9 +5,13 @@ A transaction that has lost an advisory lock cannot commit.
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
 from tests.support.sql.two_sessions import clients
+from txndb.sql.session.advisory import held
 from txndb.testing.world import SimulatedCluster
 
 
@@ -63,3 +67,19 @@ def test_transaction_level_advisory_lock_is_free_as_soon_as_commit_or_rollback_r
                     a(*statements)
                     assert b(take) == [True], statements
                     a("ROLLBACK")
+
+
+def test_lock_timeout_ends_the_wait_when_its_timer_fires_slightly_early(world, monkeypatch) -> None:
+    """Event loops round their timers. The waiter must not poll the lock for the remaining fraction of the timeout."""
+    timeout = asyncio.timeout
+    delays = []
+
+    def early_timeout(delay_s):
+        delays.append(delay_s)
+        return timeout(delay_s - 0.05)
+
+    with clients(world, 1, 2) as (a, b):
+        a("SELECT pg_advisory_lock(1)")
+        monkeypatch.setattr(held, "asyncio", SimpleNamespace(**{**vars(asyncio), "timeout": early_timeout}))
+        assert b("SET lock_timeout = 500", "SELECT pg_advisory_lock(1)") == "55P03"
+    assert len(delays) == 1

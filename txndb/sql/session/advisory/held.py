@@ -181,6 +181,8 @@ class AdvisoryLocks:
                 except TimeoutError:
                     if await table.is_deadlock_victim(holder.session, blockers):
                         raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
+                    if left_s <= POLL_INTERVAL_S:
+                        until_s = clock()  # The event loop rounds timers, so this one may have fired early.
                 self._check_not_yielded()
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
