@@ -99,6 +99,7 @@ def load(url: str, workloads: Sequence[Workload]) -> None:
     if any(workload.is_tpcc for workload in workloads):
         with closing(open_connection(url)) as connection:
             Population(connection, TPCC_SCALE).load()
+    execute(url, "ANALYZE")  # It would otherwise run automatically, during the first measurements.
 
 
 def run_tpcc(isolation: str, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
