@@ -150,3 +150,5 @@ class Since:
     """A statement by key takes its locks in one round of requests, also at READ COMMITTED (rule K12)."""
     CONTENTION: Final = 13
     """Nodes report their recent lock waits and aborts to each other."""
+    LOGICAL_REPLICATION: Final = 13
+    """Publications, replication slots and subscriptions, and the requests that read changes (rule X18)."""
