@@ -48,6 +48,7 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     ),
     **dict.fromkeys(("FILTER", "WITHIN", "ROLLUP", "CUBE"), _PAREN | {"GROUP"}),
     "GROUPING": frozenset(("SETS",)),
+    "TABLES": frozenset(("IN", "EOF", "SEMICOLON")),
     "OVER": frozenset(("LPAR", "IDENT")),
     "UNBOUNDED": frozenset(("PRECEDING", "FOLLOWING")),
     "CURRENT": frozenset(("ROW",)),

@@ -36,8 +36,8 @@ _TWO_WORDS: Final = words(
 )
 _OBJECTS: Final = words(
     """access aggregate cast collation conversion default domain event extension foreign function group
-    language large materialized operator owned policy procedural procedure publication recursive role routine rule
-    schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
+    language large materialized operator owned policy procedural procedure recursive role routine rule
+    schema sequence server statistics system tablespace text transform trigger trusted type user view"""
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language tablespace large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
