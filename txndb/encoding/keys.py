@@ -434,6 +434,13 @@ def index_prefix(table_id: int, index_id: int) -> bytes:
     return TABLES + encode_int(table_id) + encode_int(index_id)
 
 
+TRANSIENT_INDEX_ID: Final = 16383
+"""The hidden index of each table for the rows that a transaction inserted and deleted again (rule X11).
+
+The ids of real indexes are higher. Garbage collection removes even the newest versions of its keys.
+"""
+
+
 def table_prefix(table_id: int) -> bytes:
     """Return the key prefix that all indexes of a table share."""
     return TABLES + encode_int(table_id)

@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import (
     ExtensionDesc,
     FunctionDesc,
     IndexDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
@@ -34,7 +35,19 @@ from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, typ
 
 D = TypeVar("D")
 Part = Literal[
-    "", "rule", "column", "default", "check", "index", "foreign key", "trigger", "policy", "statistics", "key"
+    "",
+    "rule",
+    "column",
+    "default",
+    "check",
+    "index",
+    "foreign key",
+    "trigger",
+    "policy",
+    "statistics",
+    "key",
+    "published table",
+    "published schema",
 ]
 STORED_AS_TEXT: Final = 1
 """A pseudo object id, under which `Catalog.dependents` lists the objects that are still in the old text format.
@@ -59,6 +72,8 @@ PARTS: Final[dict[Part, PartKind]] = {
     "trigger": PartKind("triggers", "trigger {} on {}", "pg_trigger"),
     "policy": PartKind("policies", "policy {} on {}", "pg_policy"),
     "statistics": PartKind("statistics", "statistics object {}", "pg_statistic_ext"),
+    "published table": PartKind("tables", "publication of {} in {}", "pg_publication_rel"),
+    "published schema": PartKind("schemas", "publication of {} in {}", "pg_publication_namespace"),
     "index": PartKind("named_indexes", "index {}", "pg_class"),
     "default": PartKind("columns", "default value for column {} of {}", "pg_attrdef"),
     "column": PartKind("columns", "column {} of {}", "pg_class"),
@@ -184,6 +199,19 @@ def _of_table(table: TableDesc) -> Iterator[Edge]:
         yield from _of_definition(Address(own, "statistics", one.id), one.expression, automatic=True)
 
 
+def _of_publication(publication: PublicationDesc) -> Iterator[Edge]:
+    """Yield the edges of a publication's members. A row filter can use only columns and built-in objects."""
+    for member in publication.tables:
+        source = Address(publication.id, "published table", member.id)
+        filtered = member.row_filter.own_columns if member.row_filter else ()
+        yield Edge(source, Address(member.table_id), automatic=True)
+        yield from _on_columns(source, member.table_id, (*member.columns, *filtered), automatic=False)
+    for schema in publication.schemas:
+        yield Edge(
+            Address(publication.id, "published schema", schema.id), Address(schema.schema_id), automatic=True
+        )
+
+
 def edges_of(found: Descriptor) -> Iterator[Edge]:
     """Yield the dependencies of an object and of its parts, such as columns and indexes, on other objects and parts.
 
@@ -213,6 +241,8 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield from _of_types(whole, [ArgumentDesc("", aggregate.state_oid)])
                 callees = (one.function_id for one in (aggregate.step, aggregate.final) if one)
                 yield from (Edge(whole, Address(callee)) for callee in callees if callee)
+        case PublicationDesc():
+            yield from _of_publication(found)
         case DatabaseDesc() | SchemaDesc() | RoleDesc() | ExtensionDesc() | CollationDesc():
             pass
         case _:

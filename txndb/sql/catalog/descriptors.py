@@ -630,6 +630,48 @@ class CollationDesc(_InSchema, frozen=True, tag="collation"):
         return Collation(id=self.id, locale=self.locale, deterministic=self.deterministic)
 
 
+PUBLISHED_ACTIONS: Final = ("insert", "update", "delete", "truncate")
+
+
+class PublishedTable(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table that a publication names, as in pg_publication_rel."""
+
+    id: int
+    table_id: int
+    columns: tuple[int, ...] = ()
+    """The sorted positions of the column list, or () without one."""
+    row_filter: Definition | None = None
+
+
+class PublishedSchema(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A schema whose tables a publication includes, as in pg_publication_namespace."""
+
+    id: int
+    schema_id: int
+
+
+class PublicationDesc(_InSchema, frozen=True, tag="publication"):
+    """A publication (see `publications`). It belongs to the database as a whole, so its `schema_id` is 0."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("publication", "pg_publication")
+    all_tables: bool = False
+    tables: tuple[PublishedTable, ...] = ()
+    schemas: tuple[PublishedSchema, ...] = ()
+    actions: tuple[str, ...] = PUBLISHED_ACTIONS
+    via_root: bool = False
+    """The option `publish_via_partition_root`."""
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to a publication, so this is empty."""
+
+    def member(self, table_id: int) -> PublishedTable | None:
+        return next((member for member in self.tables if member.table_id == table_id), None)
+
+    def has_schema(self, schema_id: int) -> bool:
+        return any(member.schema_id == schema_id for member in self.schemas)
+
+
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """A parameter's default in new sessions of a database or role. `role_id` limits a database setting to one role."""
 
@@ -844,7 +886,16 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
         return "procedure" if self.procedure else "aggregate" if self.aggregate else "function"
 
 
-SchemaObject = TableDesc | SequenceDesc | ViewDesc | TypeDesc | FunctionDesc | ExtensionDesc | CollationDesc
+SchemaObject = (
+    TableDesc
+    | SequenceDesc
+    | ViewDesc
+    | TypeDesc
+    | FunctionDesc
+    | ExtensionDesc
+    | CollationDesc
+    | PublicationDesc
+)
 Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)

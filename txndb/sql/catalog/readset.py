@@ -21,6 +21,7 @@ from txndb.sql.catalog.descriptors import (
     Descriptor,
     ExtensionDesc,
     FunctionDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     TableDesc,
@@ -74,6 +75,24 @@ def extension_named(database_id: int, name: str) -> str:
 
 def collation_named(database_id: int, schema_id: int, name: str) -> str:
     return named(f"collation {database_id} {schema_id}", name)
+
+
+def publication_named(database_id: int, name: str) -> str:
+    return named(f"publication {database_id}", name)
+
+
+def publications_naming(database_id: int, object_id: int) -> str:
+    """Return the look-up key for the publications that name a table, a schema or, FOR ALL TABLES, the database."""
+    return f"published {database_id} {object_id}"
+
+
+def _publication_keys(publication: PublicationDesc) -> Iterator[str]:
+    database_id = publication.database_id
+    yield publication_named(database_id, publication.name)
+    if publication.all_tables:
+        yield publications_naming(database_id, database_id)
+    yield from (publications_naming(database_id, member.table_id) for member in publication.tables)
+    yield from (publications_naming(database_id, member.schema_id) for member in publication.schemas)
 
 
 def attributes_of(object_id: int) -> str:
@@ -139,6 +158,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, extension_named(found.database_id, found.name)]
         case CollationDesc():
             return [found.id, collation_named(found.database_id, found.schema_id, found.name)]
+        case PublicationDesc():
+            return [found.id, *_publication_keys(found)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
     if isinstance(found, TableDesc):
         for index in found.all_indexes:

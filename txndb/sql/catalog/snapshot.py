@@ -29,6 +29,7 @@ from txndb.sql.catalog.descriptors import (
     ExtensionDesc,
     FunctionDesc,
     IndexDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SchemaObject,
@@ -52,6 +53,8 @@ from txndb.sql.catalog.readset import (
     lookup_keys,
     members_of,
     named,
+    publication_named,
+    publications_naming,
     referrers_of,
     relations_of,
     role_attributes,
@@ -275,6 +278,14 @@ class Catalog:
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]
 
+    def publication(self, database_id: int, name: str) -> PublicationDesc | None:
+        return next(iter(self._find(publication_named(database_id, name))), None)
+
+    def publications_naming(self, database_id: int, object_id: int) -> Sequence[PublicationDesc]:
+        """Return the publications that name a table or a schema. The database's id finds those FOR ALL TABLES."""
+        publications: Sequence[PublicationDesc] = self._find(publications_naming(database_id, object_id))
+        return publications
+
     def type_by_oid(self, oid: int) -> TypeDesc | None:
         """Return the user-defined type that has this oid, or whose array type has it."""
         found = self.by_id(type_owner(oid)) if oid >= USER_TYPES else None
@@ -418,6 +429,9 @@ class Catalog:
     def functions(self, database_id: int) -> list[FunctionDesc]:
         return self._list(relations_of(database_id), FunctionDesc)
 
+    def publications(self, database_id: int) -> list[PublicationDesc]:
+        return self._list(relations_of(database_id), PublicationDesc)
+
     def databases(self) -> list[DatabaseDesc]:
         return self._list(SHARED_OBJECTS, DatabaseDesc)
 
@@ -551,6 +565,9 @@ def _affected_relatives(catalog: Catalog, was: TableDesc, now: TableDesc) -> Ite
         yield from _tables_by_id(catalog, now.parent_ids)
     if now.strategy and (was.has_primary_key != now.has_primary_key or was.parent_ids != now.parent_ids):
         # A partition's `ctid` depends on the primary keys of its ancestors.
+        yield from _descendants(catalog, now)
+    elif now.strategy and was.schema_id != now.schema_id:
+        # The schemas of a partition's ancestors decide whether it is published.
         yield from _descendants(catalog, now)
 
 

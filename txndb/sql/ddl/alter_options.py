@@ -61,6 +61,12 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
             SqlState.INVALID_TABLE_DEFINITION,
             f'cannot change logged status of table "{table.name}" because it is temporary',
         )
+    if unlogged and c.catalog.publications_naming(table.database_id, table.id):
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'cannot change table "{table.name}" to unlogged because it is part of a publication',
+            detail="Unlogged relations cannot be replicated.",
+        )
     for other in c.catalog.referencing(table.id) if unlogged else referenced:
         if other.id != table.id and is_unlogged(other) != unlogged != is_unlogged(table):
             message = f'could not change table "{table.name}" because of a foreign key with "{other.name}"'

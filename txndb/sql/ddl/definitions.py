@@ -184,6 +184,11 @@ def define_policy(st: BindContext, table: TableDesc, expr: ast.Expr) -> Definiti
     return _define_closed(st, expr, partial(binder.bind_condition, what="POLICY"))
 
 
+def define_row_filter(st: BindContext, table: TableDesc, expr: ast.Expr) -> Definition:
+    binder = row_binder(st, table, "publication WHERE expressions")
+    return _define_closed(st, expr, partial(binder.bind_condition, what="PUBLICATION WHERE"))
+
+
 def define_when(st: BindContext, table: TableDesc | ViewDesc, expr: ast.Expr) -> Definition:
     return _define_closed(st, expr, partial(bind_when, st, table))
 
@@ -227,12 +232,12 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
                 detail="A generated column cannot reference another generated column.",
                 position=next(places, 0),
             )
-        if _is_mutable(part):
+        if is_mutable(part):
             raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "generation expression is not immutable")
     return bound
 
 
-def _is_mutable(part: Expr) -> bool:
+def is_mutable(part: Expr) -> bool:
     """Whether a call's value may depend on the session. Casts of literals do not count, because they are stored as
     values. Nor do domain checks, which change no value.
     """
@@ -246,7 +251,7 @@ def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, cla
     """Bind an expression or the predicate of an index over the table's columns."""
     binder = row_binder(st, table, clause)
     bound = binder.bind_condition(expr, "WHERE") if clause == "index predicates" else binder.bind_known(expr)
-    if any(map(_is_mutable, walk(fold(bound)))):
+    if any(map(is_mutable, walk(fold(bound)))):
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
             f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE",

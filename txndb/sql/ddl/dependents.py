@@ -18,6 +18,8 @@ from txndb.sql.catalog.descriptors import (
     ExtensionDesc,
     FunctionDesc,
     IndexDesc,
+    PublishedSchema,
+    PublishedTable,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
@@ -60,6 +62,9 @@ def describe(c: DdlContext, address: Address) -> str:
     if address.part not in PARTS:
         return whole
     part = _part_at(c.catalog, address)
+    if isinstance(part, PublishedTable | PublishedSchema):
+        object_id = part.table_id if isinstance(part, PublishedTable) else part.schema_id
+        return PARTS[address.part].description.format(describe(c, Address(object_id)), whole)
     is_constraint = isinstance(part, IndexDesc) and part.constraint
     return PARTS["check" if is_constraint else address.part].description.format(part.name, whole)
 
@@ -74,6 +79,8 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
         yield from (
             Edge(Address(one.id), address) for one in c.catalog.in_schema(c.info.database_id, found.id)
         )
+        for publication in c.catalog.publications_naming(c.info.database_id, found.id):
+            yield from (edge for edge in edges_of(publication) if edge.target == address)
     if isinstance(found, ExtensionDesc):
         edges = (edge for one in c.catalog.users_of(found.database_id, found.name) for edge in edges_of(one))
         yield from (edge for edge in edges if edge.target.object_id == EXTENSIONS[found.name].id)
@@ -184,6 +191,7 @@ def check_type_change(c: DdlContext, owner: TableDesc | TypeDesc, position: int)
     column = Address(owner.id, "column", position)
     users = {"rule": "by a view or rule", "column": "by a generated column"}
     users |= {"trigger": "in a trigger definition", "policy": "in a policy definition"}
+    users |= {"published table": "by a publication WHERE clause"}
     for source, _, automatic in edges_to(c, column):
         if not automatic and source.part != "foreign key":
             is_function = isinstance(c.catalog.descriptors[source.object_id], FunctionDesc)

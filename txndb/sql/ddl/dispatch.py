@@ -36,6 +36,7 @@ from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.privileges import must_own
+from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
@@ -53,6 +54,11 @@ from txndb.sql.parse.ast.acl import (
 )
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.ast.replication import (
+    AlterPublicationObjects,
+    AlterPublicationOptions,
+    CreatePublication,
+)
 from txndb.sql.parse.ast.routines import (
     AlterComposite,
     AlterDomain,
@@ -149,6 +155,14 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
     DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
     DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of(ObjectKind.TYPE)),
+    DdlStatement(
+        CreatePublication,
+        publications.create_publication,
+        "CREATE PUBLICATION",
+        check=privileges.check_create,
+    ),
+    DdlStatement(AlterPublicationObjects, publications.alter_objects, "ALTER PUBLICATION"),
+    DdlStatement(AlterPublicationOptions, publications.alter_options, "ALTER PUBLICATION"),
     DdlStatement(CreateRole, roles.create_role),
     DdlStatement(AlterRole, roles.alter_role),
     DdlStatement(DropRole, roles.drop_role),

@@ -98,6 +98,9 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
                     raise FeatureNotSupportedError(message, position=name.pos)
                 c.warn(f"{message}, skipping")
                 return None
+        case ObjectKind.PUBLICATION:
+            if (found := c.catalog.publication(c.info.database_id, name.name)) is None:
+                c.missing(SqlState.UNDEFINED_OBJECT, f'publication "{name.name}"', node.if_exists)
         case ObjectKind.SCHEMA:
             if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
                 c.missing(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.name}"', node.if_exists)

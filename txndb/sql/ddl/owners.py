@@ -10,6 +10,7 @@ from txndb.sql.catalog.acl.lists import CREATE, Owned, with_owner
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
@@ -39,6 +40,8 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
     may.must_be_member(new_owner)
     if isinstance(found, SchemaDesc):
         may.must_have(c.database, CREATE)
+    elif isinstance(found, PublicationDesc):
+        _check_publication_owner(c, found, new_owner)
     elif not isinstance(found, DatabaseDesc):
         must_create_in(c, found.schema_id, new_owner.id)
     elif not may.has_attribute("createdb"):
@@ -49,6 +52,18 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
             SqlState.FEATURE_NOT_SUPPORTED, f'cannot change owner of sequence "{found.name}"', detail=detail
         )
     store_acls(c, [with_owner(found, new_owner.id)])
+
+
+def _check_publication_owner(c: DdlContext, publication: PublicationDesc, new_owner: RoleDesc) -> None:
+    if c.acl_checker.superuser:
+        return
+    c.acl_checker.of(new_owner.id).must_have(c.database, CREATE)
+    if (publication.all_tables or publication.schemas) and not new_owner.superuser:
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE,
+            f'permission denied to change owner of publication "{publication.name}"',
+            hint="The owner of a publication of all tables or of a schema must be a superuser.",
+        )
 
 
 def propagate_owners(c: DdlContext, before: Catalog) -> None:

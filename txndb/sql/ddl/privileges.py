@@ -46,6 +46,8 @@ def _no_relation(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Owned | Non
             return c.catalog.extension(here, name.name)
         case ObjectKind.COLLATION:
             return user_collation(c.statement(), name)
+        case ObjectKind.PUBLICATION:
+            return c.catalog.publication(here, name.name)
     return maybe_type(c, name)
 
 
@@ -60,6 +62,7 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
         ObjectKind.TYPE,
         ObjectKind.DOMAIN,
         ObjectKind.COLLATION,
+        ObjectKind.PUBLICATION,
     ):
         found = _no_relation(c, kind, name)
         if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):

@@ -23,6 +23,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.owners import hand_over
+from txndb.sql.ddl.publications.statements import own_publication, rename_publication
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
@@ -84,6 +85,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         ObjectKind.SCHEMA: _rename_schema,
         ObjectKind.EXTENSION: move_extension,
         ObjectKind.COLLATION: rename_collation,
+        ObjectKind.PUBLICATION: rename_publication,
         ObjectKind.TYPE: _rename_type,
         ObjectKind.DOMAIN: _rename_type,
     }
@@ -150,6 +152,8 @@ def find_owned(c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bo
         return c.find_schema(name.name)
     if kind == ObjectKind.COLLATION:
         return own_collation(c, name)
+    if kind == ObjectKind.PUBLICATION:
+        return own_publication(c, name.name)
     if kind in (ObjectKind.TYPE, ObjectKind.DOMAIN):
         return find_type_named(c, name)
     if c.index(name) is not None:

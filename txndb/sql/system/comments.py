@@ -10,6 +10,7 @@ from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     IndexDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SchemaObject,
@@ -41,6 +42,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
     for found in {one.id: one for one in objects}.values():
         # `public` gets PostgreSQL's default comment, or restoring a dump into PostgreSQL would remove it.
         yield locate(found), found.comment or "standard public schema" * (found.id == PUBLIC_SCHEMA_ID)
+        if isinstance(found, PublicationDesc):
+            continue  # Its members have no comments.
         for column in getattr(found, "columns", ()):
             yield ("pg_class", found.id, column.position + 1), column.comment
         if isinstance(found, TableDesc | TypeDesc):

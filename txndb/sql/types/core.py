@@ -286,6 +286,9 @@ REGCONFIG: Final = _internal(
 )
 
 TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
+PG_LSN: Final = _define(
+    3220, 3221, "pg_lsn", "U", values.PG_LSN, extremes=True, stored_since=Since.LOGICAL_REPLICATION
+)
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
 INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid)
 OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation(ValueKind.ARRAY), element=OID.oid)

@@ -19,7 +19,7 @@ from txndb.sql.large_values import (
     paced,
     pause,
 )
-from txndb.sql.types import bits, macaddr, network, tid
+from txndb.sql.types import bits, lsn, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime import parse as dateparse
@@ -532,6 +532,7 @@ INT2: Final = _integer("smallint", _INT2)
 INT4: Final = _integer("integer", _INT4)
 INT8: Final = _integer("bigint", _INT8)
 OID: Final = _integer("oid", _UINT4)
+PG_LSN: Final = Representation(ValueKind.BYTES, lsn.LSN_BYTES, _plain(lsn.parse), lsn.show, bytes, lsn.decode)
 TID: Final = Representation(ValueKind.INT, 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
 XID: Final = _integer("xid", _UINT4)
 REGCONFIG: Final = Representation(

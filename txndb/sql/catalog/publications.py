@@ -1,0 +1,106 @@
+"""Which tables a publication includes, and which columns identify their rows to a subscriber.
+
+A publication includes a table if it is FOR ALL TABLES, or names the table or its schema. It includes a partition also
+if it includes an ancestor. The children of an inheritance parent are named individually when the parent is added.
+"""
+
+from __future__ import annotations
+
+from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
+    IndexDesc,
+    PublicationDesc,
+    PublishedTable,
+    TableDesc,
+    is_unlogged,
+    recorded,
+)
+from txndb.sql.catalog.inheritance import ancestors_of
+from txndb.sql.catalog.snapshot import Catalog
+
+
+def may_be_member(catalog: Catalog, table: TableDesc) -> bool:
+    """Whether a publication may name the table, which may be partitioned."""
+    return not (table.query or is_unlogged(table) or catalog.tracking(None).is_temporary(table))
+
+
+def is_publishable(catalog: Catalog, table: TableDesc) -> bool:
+    """Whether the table stores rows whose changes can be published."""
+    return not table.strategy and may_be_member(catalog, table)
+
+
+def replica_identity(table: TableDesc) -> str:
+    """Return pg_class.relreplident: "d" (DEFAULT), "n" (NOTHING), "f" (FULL) or "i" (USING INDEX)."""
+    return str(recorded(table).get("relreplident", "d"))
+
+
+def identity_index(table: TableDesc) -> IndexDesc | None:
+    """Return the index that serves as the replica identity, if any."""
+    match replica_identity(table):
+        case "d" if table.has_primary_key and not table.primary.deferral:
+            return table.primary
+        case "i":
+            return next(
+                (index for index in table.named_indexes if index.valid and recorded(index, "indisreplident")),
+                None,
+            )
+    return None
+
+
+def identity_columns(table: TableDesc) -> tuple[int, ...]:
+    """Return the sorted positions of the replica identity's columns, or () if the table has none."""
+    if replica_identity(table) == "f":
+        return tuple(column.position for column in table.columns if not column.hidden)
+    index = identity_index(table)
+    return () if index is None else tuple(sorted(set(index.columns)))
+
+
+def lineage_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
+    """Return a table and the partitioned tables above it, nearest first.
+
+    The ancestors stay out of the read set. DDL that moves one of them also counts as a change of its partitions.
+    """
+    return [table, *ancestors_of(catalog.tracking(None), table)]
+
+
+def publications_of(catalog: Catalog, table: TableDesc) -> list[PublicationDesc]:
+    """Return the publications that include a table's rows.
+
+    The caller then conflicts with DDL that changes one of them or publishes the table (rules D9, X10).
+    """
+    object_ids = [table.database_id]
+    for relative in lineage_of(catalog, table):
+        object_ids += (relative.id, relative.schema_id)
+    by_id = {
+        publication.id: publication
+        for object_id in object_ids
+        for publication in catalog.publications_naming(table.database_id, object_id)
+    }
+    return list(by_id.values()) if by_id and is_publishable(catalog, table) else []
+
+
+def published_as(catalog: Catalog, publication: PublicationDesc, table: TableDesc) -> TableDesc | None:
+    """Return the table under whose name a publication sends the changes of `table`, or None if it sends none."""
+    if table.database_id != publication.database_id:
+        return None
+    for relative in reversed(lineage_of(catalog, table)):
+        if (
+            publication.all_tables
+            or publication.has_schema(relative.schema_id)
+            or publication.member(relative.id)
+        ):
+            return relative if publication.via_root else table
+    return None
+
+
+def restriction_of(publication: PublicationDesc, relation: TableDesc) -> PublishedTable | None:
+    """Return the member whose column list and row filter apply. None do if the whole schema is published."""
+    return None if publication.has_schema(relation.schema_id) else publication.member(relation.id)
+
+
+def published_columns(publication: PublicationDesc, relation: TableDesc) -> tuple[ColumnDesc, ...]:
+    """Return the columns that are sent, which never include hidden and generated ones (rule X9)."""
+    member = restriction_of(publication, relation)
+    if member is not None and member.columns:
+        return tuple(column for column in relation.columns if column.position in member.columns)
+    return tuple(column for column in relation.columns if not column.hidden and column.generated is None)
