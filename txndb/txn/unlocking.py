@@ -37,8 +37,9 @@ async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) ->
     shared = footprint.undo_since(mark, SHARED)
     keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
     points = [(key, None) for key in keys if key not in footprint.exclusive]
+    still_read = {key for key in keys if not releases or key in footprint.shared}
     with _failing_if_interrupted(attempt):
-        await _send_downgrades(sender, attempt, points, still_read=footprint.shared if releases else keys)
+        await _send_downgrades(sender, attempt, points, still_read=still_read)
         if releases and gateway.version_in_use >= Since.WAIT_POLICIES:
             await _send_downgrades(sender, attempt, spans_to_release(exclusive, footprint.exclusive))
             await _send_downgrades(
