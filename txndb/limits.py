@@ -260,6 +260,9 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """The most keys that a transaction may write."""
     write_buffer_bytes: int = 32 * 1024 * 1024
     """The memory for one transaction's writes. Further writes spill to a temporary file."""
+    replication_slots: int = 100
+    idle_slot_us: int = 7 * 24 * 3600 * 1_000_000
+    """A replication slot that has had no reader for this long is invalidated."""
 
 
 CEILINGS: Final = {

@@ -44,6 +44,7 @@ class MemoryKind(StrEnum):
     RESULT = "result"
     VALUE = "value"
     DUCKDB = "duckdb"
+    RECENT_CHANGES = "recent changes"
 
 
 class MemoryPlan(NamedTuple):

@@ -17,6 +17,8 @@ from txndb.versions import BINARY_VERSION
 
 IDENTITY_KEY = store_key(b"identity")
 MEMBERS_KEY = store_key(b"members")
+RECOVERED_KEY = store_key(b"recovered by force")
+"""This key is present from a forced recovery until the node has invalidated the replication slots (rule X16)."""
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):

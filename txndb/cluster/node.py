@@ -624,7 +624,7 @@ class Node:
             return
         scheduler = self.scheduler
         request = item.request
-        is_long = type(request) in (api.Scan, api.SnapshotScan) or (
+        is_long = type(request) in (api.Scan, api.SnapshotScan, api.ReadChanges) or (
             type(request) is api.Prepare and request.staged
         )
         tenant = scheduler.tenant(item.share)
@@ -821,6 +821,7 @@ class Node:
             **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
             **self.sql.services.jobs.metrics(),
+            **self.sql.slot_monitor.metrics(),
             **self.memory.metrics(),
         }
 

@@ -18,7 +18,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from txndb.cluster.environment import Environment
-from txndb.cluster.identity import load_identity, load_members
+from txndb.cluster.identity import RECOVERED_KEY, load_identity, load_members
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
@@ -258,6 +258,7 @@ class QuorumRecovery:
         batch.delete(keys.marker_key(lost.range_id))
         delete_records(batch, descriptor)
         bootstrap_batch(batch, descriptor, replica_id, Timestamp(0))
+        batch.put(RECOVERED_KEY, b"\x01")
         batch.put(keys.withheld_key(lost.range_id), msgpack.encode([]))
         self._engine.write(batch)
 
@@ -311,6 +312,7 @@ class QuorumRecovery:
                 )
         descriptor = state.descriptor.with_config(Config((state.replica_id,)))
         batch = WriteBatch()
+        batch.put(RECOVERED_KEY, b"\x01")
         for key, count in NUMBERS_LEFT_OUT.items():
             if descriptor.contains(key):
                 stored, _ = mvcc.get(self._engine, key)

@@ -19,6 +19,7 @@ from txndb.cluster.wire.messages import Item, Member
 from txndb.cluster.wire.routes import Routes
 from txndb.ids import NodeId
 from txndb.scheduler import Scheduler
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.txn.api import KV
 from txndb.txn.attempt import Attempt
 
@@ -41,6 +42,9 @@ class PeriodicWork(Protocol):
 
     async def collect_garbage(self) -> None:
         """Delete a limited amount of the data of dropped tables and indexes."""
+
+    async def slot_protections(self) -> list[ProtectedTimestamp]:
+        """Read the protected timestamps of the replication slots."""
 
     def shared_snapshots(self) -> list[int]:
         """Return the timestamps of the snapshots that this node's sessions have exported or imported."""

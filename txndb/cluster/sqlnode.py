@@ -10,6 +10,8 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.contention import ClusterContention
+from txndb.cluster.feed.rounds import ClusterFeed
+from txndb.cluster.feed.slot_monitor import SlotMonitor
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
@@ -26,6 +28,7 @@ from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, U
 from txndb.ids import NodeId
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
@@ -34,6 +37,9 @@ from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.executor import scan_spec
 from txndb.sql.jobs.tables import job_tables
+from txndb.sql.replication.functions import SlotFunctions
+from txndb.sql.replication.slots import read_slot_protections
+from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.block import reading
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
@@ -102,6 +108,20 @@ class SqlNode:
         self.statistics = StatisticsPeers(node, self.services, self._detector)
         self.activity_collector = ActivityCollector(node, self.services.sessions)
         self.collations = CollationMonitor(node, self.services)
+        self.services.feed = self._feed = ClusterFeed(node)
+        self.slot_monitor = SlotMonitor(node, self.services.sessions)
+        self._register_slots()
+
+    def _register_slots(self) -> None:
+        virtual = self.services.virtual
+        for function in SlotFunctions(self.services).definitions():
+            virtual.register_function(function)
+        for table in slot_tables(self._node, virtual):
+            virtual.register(table)
+
+    async def slot_protections(self) -> list[ProtectedTimestamp]:
+        """Read the protected timestamps of the replication slots."""
+        return await read_slot_protections(self._node, self.leases.current_catalog())
 
     async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
         catalog = await load_resolved(self.services.virtual, view, version, known)
@@ -121,6 +141,7 @@ class SqlNode:
                     await self._write_first_rows()
                     await self._node.split_queue.separate_system_data()
                 await release_withheld_ranges(self._node, self.services)
+                await self.slot_monitor.invalidate_after_recovery()
                 self._started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
@@ -251,3 +272,5 @@ class SqlNode:
             self.columnar.on_time()
             self.adopter.on_time()
             self.collations.on_time()
+            self._feed.watched.on_time()
+            self.slot_monitor.on_time()

@@ -329,11 +329,11 @@ class FrontendParser:
         """Allow full-size messages, now that the peer is authenticated."""
         self._framer.trust_peer(self._length_limits)
 
-    def join_copy_data(self) -> None:
+    def join_copy_data(self, *, is_on: bool = True) -> None:
         """From now on, merge consecutive CopyData messages that arrive together. Many clients send a separate message
         for each line.
         """
-        self._framer.joined_kind = ord("d")
+        self._framer.joined_kind = ord("d") if is_on else -1
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
         """Turn transcoding of the peer's strings on or off; see `Framer.convert_strings`."""

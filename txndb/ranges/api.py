@@ -25,6 +25,7 @@ from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.sqlstate import SqlState
+from txndb.storage.changes import Change, Resume
 from txndb.storage.history import Period
 
 Span = tuple[bytes, bytes | None]
@@ -499,6 +500,19 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=29):
     end: bytes
 
 
+class ReadChanges(msgspec.Struct, frozen=True, array_like=True, tag=41):
+    """Read one page of the row changes above `since` and up to `at`, in sorted spans that each lie in one index.
+
+    This is a snapshot read at `at`, so no further change can appear at or below it (rule X2). Versions of the first key
+    above `first_at` are skipped. Since cluster version 13.
+    """
+
+    at: Timestamp
+    since: Timestamp
+    spans: list[tuple[bytes, bytes]]
+    first_at: int
+
+
 class FindInDoubt(msgspec.Struct, frozen=True, array_like=True, tag=30):
     """Ask the range of `key` for the prepared attempts whose outcome depends on the keys of a lost range (rule G13).
 
@@ -567,12 +581,13 @@ Request = (
     | ForgetMany
     | Settle
     | ReadIndex
+    | ReadChanges
     | FindInDoubt
     | Escalate
     | Prefetch
 )
 LockingRequest = Get | Scan | LockSpan
-SnapshotRequest = Get | SnapshotGet | SnapshotScan | ReadIndex
+SnapshotRequest = Get | SnapshotGet | SnapshotScan | ReadIndex | ReadChanges
 CommitRequest = OnePhase | Prepare
 
 
@@ -764,6 +779,13 @@ class Settled(msgspec.Struct, frozen=True, array_like=True, tag=17):
     end: bytes
 
 
+class Changes(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """Answers `ReadChanges`."""
+
+    changes: list[Change]
+    resume: Resume | None
+
+
 class AppliedIndex(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """Answers `ReadIndex`."""
 
@@ -806,6 +828,7 @@ Response = (
     | Fenced
     | Settled
     | AppliedIndex
+    | Changes
     | InDoubt
     | Escalated
 )

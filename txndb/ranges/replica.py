@@ -106,6 +106,7 @@ class NodeResources:
         "for_entries",
         "for_proposals",
         "full_peers",
+        "may_have_lost_commits",
         "pacer",
         "pages",
         "staging_room",
@@ -123,6 +124,8 @@ class NodeResources:
         """The memory for cached pages of rows."""
         self.staging_room: dict[NodeId, int] = {}
         """The bytes that each node's disk would have left after resolving everything staged on it (W4)."""
+        self.may_have_lost_commits = False
+        """Whether this store was recovered by force, and the replication slots may not be invalid yet (X16)."""
         self.pacer = ResolvePacer()
         self.contention: ContentionLog | None = None
         self.absent: set[NodeId] = set()
@@ -249,6 +252,10 @@ class Replica:
             return self._on_transfer(leaseholder, request)
         if isinstance(request, api.AddReplica):
             return self._on_add_replica(leaseholder, request)
+        if type(request) is api.ReadChanges:  # These requests say nothing about the load or the clients.
+            if self._room.may_have_lost_commits:
+                return api.NotLeaseholder(self.range_id, ReplicaId(0))
+            return leaseholder.handle(request, handle)
         meter = leaseholder.meter
         meter.requests += 1
         # A pushed-down scan gains more from running on many nodes than from saving a round trip.

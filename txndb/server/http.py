@@ -27,6 +27,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from txndb.cluster.metric_labels import split_labels
 from txndb.console.console import PAGES, Console, path_of
 from txndb.console.markup import asset
 from txndb.ids import NodeId
@@ -88,13 +89,17 @@ class _Collector:
         self._by_node = by_node
 
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
-        for name in sorted({name for values in self._by_node.values() for name in values}):
-            kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            family = kind(name, DESCRIPTIONS.get(name, ""), labels=["node"] if any(self._by_node) else [])
-            for node, values in self._by_node.items():
-                if name in values:
-                    family.add_metric([str(node)] if node else [], values[name])
-            yield family
+        families: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
+        for node, values in self._by_node.items():
+            for key, value in values.items():
+                name, labels = split_labels(key)
+                if node:
+                    labels["node"] = str(node)
+                if name not in families:
+                    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+                    families[name] = kind(name, DESCRIPTIONS.get(name, ""), labels=list(labels))
+                families[name].add_metric(list(labels.values()), value)
+        return map(families.__getitem__, sorted(families))
 
 
 def process_metrics() -> dict[str, float]:

@@ -62,6 +62,14 @@ BY_SUBJECT: Final = {
         "txndb_consistency_differences_total": "Comparisons that found a difference.",
         "txndb_replicas_quarantined_total": "Replicas on this node that were rebuilt because they differed.",
     },
+    "Logical replication": {
+        "txndb_slot_lag_seconds": "For each slot, the age of the oldest change that its consumer may lack.",
+        "txndb_slot_retained_seconds": "For each slot, how much history it keeps from garbage collection.",
+        "txndb_slot_active": "1 while a slot has a consumer.",
+        "txndb_slot_awaited_range": "The id of the range that delays a slot, or 0.",
+        "txndb_slot_at_risk": "1 while this node may soon invalidate a slot. Its log has the reason.",
+        "txndb_slot_invalid": "1 if a slot has been invalidated.",
+    },
     "Disk and network": {
         "txndb_disk_free_bytes": "Free disk space, less the space reserved for RocksDB's compactions.",
         "txndb_disk_has_room": "0 while the node accepts no new data for lack of disk space.",

@@ -1,4 +1,4 @@
-"""Reads all versions of a span between two timestamps, including deletions, for backups."""
+"""Reads all versions of a span between two timestamps, including deletions, for backups and replication slots."""
 
 from __future__ import annotations
 

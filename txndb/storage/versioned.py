@@ -23,7 +23,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import merge
 from typing import Final
 
@@ -31,7 +31,9 @@ from txndb.encoding.keys import DATA, LIVE, prefix_end, store_key
 from txndb.errors import InternalError
 from txndb.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
+from txndb.storage.dispatcher import WriteDispatcher
 from txndb.storage.engine import DELETE, PUT, Cursor, Engine, Op, Pair, WriteBatch
+from txndb.storage.recent_changes import RecentChanges
 
 LIVE_VALUE_BYTES_MAX: Final = 512
 IN_HISTORY: Final = b""
@@ -68,8 +70,8 @@ class VersionedEngine:
     def __init__(self, physical: Engine) -> None:
         self.physical = physical
         """The engine below, in which the live rows and the history are apart."""
-        self.on_write: Callable[[WriteBatch], None] | None = None
-        """If set, this is called after each batch."""
+        self.dispatcher = WriteDispatcher()
+        self.recent_changes = RecentChanges(self.dispatcher)
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
         """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
         self.deletions = RecentDeletions(int.from_bytes(physical.get(_DELETED_TS_KEY) or b"", "big"))
@@ -113,8 +115,8 @@ class VersionedEngine:
         collection does it: without changing a key's current value, and in a batch that writes no versions.
         """
         self.physical.write(self._translate(batch) if self.migrated_end else batch)
-        if self.on_write is not None:
-            self.on_write(batch)
+        if self.dispatcher.groups:
+            self.dispatcher.dispatch(batch)
 
     def _translate(self, batch: WriteBatch) -> WriteBatch:
         """Return the batch for the engine below."""

@@ -127,7 +127,7 @@ def test_columnar_copy_stays_correct_across_schema_changes():
         assert on_columns(world, reader, "SELECT * FROM t ORDER BY k")
     world.at(1, "DROP TABLE t", "SELECT 1")
     world.wait(2.0)
-    assert world.node(1).engine.on_write is None
+    assert not world.node(1).engine.dispatcher.groups
 
 
 def test_unrepresentable_value_excludes_only_its_column_from_the_columnar_copy():

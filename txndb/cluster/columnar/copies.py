@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_right
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from enum import StrEnum
@@ -21,7 +20,6 @@ from txndb.sql.catalog.columnar import CopiedTable, columnar_option, copied_tabl
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.services import SqlServices
-from txndb.storage.engine import DELETE_RANGE, WriteBatch
 
 REQUESTS_BEFORE_BUILD: Final = 2
 UNUSED_US: Final = 3600 * 1_000_000
@@ -81,8 +79,6 @@ class NodeCopies:
         self.workers = DuckWorkers(node, services.budget)
         self.after_write: Callable[[], None] = lambda: None
         self._interests: dict[str, Interest] = {}
-        self._by_start: list[Copy] = []
-        self._starts: list[bytes] = []
         self._build_lock = asyncio.Lock()
         self._catalog: Catalog | None = None
         self._pinned: list[CopiedTable] = []
@@ -137,7 +133,7 @@ class NodeCopies:
         )
         interest.reason = ""
         interest.task = self._spawn(copy, self._build)
-        self._rebuild_index()
+        self._watch_writes()
 
     async def _build(self, copy: Copy) -> None:
         await copy.create()
@@ -205,7 +201,7 @@ class NodeCopies:
             if grown.size_bytes <= limit
             else [candidate for candidate in by_last_use if candidate.copy is grown]
         ):
-            if sum(copy.size_bytes for copy in self._by_start) > limit:
+            if sum(copy.size_bytes for copy in self._copies()) > limit:
                 self._drop(interest, "the columnar copies have outgrown the limit columnar_bytes")
 
     def _drop(self, interest: Interest, reason: str = "") -> None:
@@ -215,7 +211,7 @@ class NodeCopies:
         if copy is None:
             return
         copy.is_dropped = True
-        self._rebuild_index()
+        self._watch_writes()
         self._node.spawn(self._delete(copy), "dropping a columnar copy")
         if reason:
             interest.reason = reason
@@ -228,26 +224,11 @@ class NodeCopies:
 
     # --- writes of the engine
 
-    def _rebuild_index(self) -> None:
-        self._by_start = sorted(
-            (interest.copy for interest in self._interests.values() if interest.copy),
-            key=lambda copy: copy.start,
-        )
-        self._starts = [copy.start for copy in self._by_start]
-        self._node.engine.on_write = self._on_write if self._by_start else None
-        self.after_write()
+    def _copies(self) -> list[Copy]:
+        return [interest.copy for interest in self._interests.values() if interest.copy]
 
-    def _on_write(self, batch: WriteBatch) -> None:
-        copies = self._by_start
-        starts = self._starts
-        first = starts[0]
-        end = copies[-1].end
-        for op in batch.ops:
-            if op[0] == DELETE_RANGE:
-                for copy in copies:
-                    copy.record(op)
-            elif first <= op[1] < end:
-                copies[bisect_right(starts, op[1]) - 1].record(op)
+    def _watch_writes(self) -> None:
+        self._node.engine.dispatcher.set_watchers(self, self._copies(), self.after_write)
         self.after_write()
 
     # --- periodic work

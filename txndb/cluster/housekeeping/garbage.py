@@ -74,6 +74,7 @@ class GarbageCollector:
         self._node = node
         self._running = False
         self._protected_timestamps: list[ProtectedTimestamp] | None = None
+        self._slot_protections: list[ProtectedTimestamp] = []
         self._protected_timestamps_read_us = 0
         """The wall time just before `_protected_timestamps` was read. Timestamps protected later are not in it."""
         self._protected: int | None = 0
@@ -135,6 +136,8 @@ class GarbageCollector:
         """Read the protected timestamps, or return None if they cannot be read now."""
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
+                if self._node.version_in_use >= Since.LOGICAL_REPLICATION:
+                    self._slot_protections = await self._node.sql.slot_protections()
                 return (
                     await read_protected_timestamps(self._node)
                     if self._node.version_in_use >= Since.BACKUPS
@@ -183,9 +186,9 @@ class GarbageCollector:
     def _threshold(self, descriptor: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the timestamp below which the range's old row versions may be removed.
 
-        It is the retention limit, lowered to any protected timestamp that covers the range. A job's protection never
-        expires, and any other, such as that for the next incremental backup, expires after `backup_hold_us`. If the
-        protected timestamps could not be read, every version that they might protect is kept.
+        It is the retention limit, lowered to any protected timestamp that covers the range. The protection of a job or
+        a replication slot never expires. Any other, such as that for the next incremental backup, expires after
+        `backup_hold_us`. If the protected timestamps could not be read, every version that they might protect is kept.
         """
         limits = self._node.limits
         now_us = min(now_us, self._protected_timestamps_read_us)
@@ -204,7 +207,7 @@ class GarbageCollector:
                 ttl_threshold,
                 *(
                     protected.at
-                    for protected in in_force
+                    for protected in (*in_force, *self._slot_protections)
                     if protected.covers(descriptor.start, descriptor.end)
                 ),
             ]

@@ -206,6 +206,7 @@ class Leaseholder:
         self._route(api.SnapshotGet, snapshot_reads.on_get)
         self._route(api.SnapshotScan, snapshot_reads.on_scan)
         self._route(api.ReadIndex, snapshot_reads.on_read_index)
+        self._route(api.ReadChanges, snapshot_reads.on_read_changes)
 
         locking_reads = LockingReads(
             snapshot_reads=snapshot_reads,
@@ -391,6 +392,18 @@ class Leaseholder:
         return api.Description(
             state.descriptor, state.replica_id, max(size, state.measured_bytes), self.meter.load
         )
+
+    def promise_idle(self, at: Timestamp) -> bool:
+        """If the range is idle and `at` is past, keep all later commits of this term above it, and return True.
+
+        This needs no lease. It counts only once a quorum has afterwards confirmed the term (X4).
+        """
+        if not (self.may_change() and self.is_at_rest()) or self.state.prepares:
+            return False
+        if not self._leadership.clock_trusted() or at > self._timestamps.highest_past():
+            return False
+        self._timestamps.record_read(at)
+        return True
 
     def on_probe(self, probe: api.Probe) -> None:
         """Follow a deadlock probe through this range (K9)."""

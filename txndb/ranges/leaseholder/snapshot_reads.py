@@ -19,10 +19,11 @@ from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.outputs import Handle
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.state import RangeState
+from txndb.storage.changes import ChangePage
 
 
 class SnapshotReads:
-    """Serves lock-free reads at a timestamp: the `SnapshotGet`, `SnapshotScan` and `ReadIndex` requests."""
+    """Serves the `SnapshotGet`, `SnapshotScan`, `ReadIndex` and `ReadChanges` requests."""
 
     def __init__(
         self,
@@ -98,14 +99,35 @@ class SnapshotReads:
         return request
 
     def on_read_index(self, request: api.ReadIndex, handle: Handle) -> Reply:
-        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
+        if (reply := self._resolve_timestamp([(request.start, request.end)], request, handle)) is not None:
+            return reply
+        return api.AppliedIndex(self._state.range_id, self._state.applied_index)
+
+    def on_read_changes(self, request: api.ReadChanges, handle: Handle) -> Reply:
+        state = self._state
+        if (reply := self._resolve_timestamp(request.spans, request, handle)) is not None:
+            return reply
+        if request.since < state.gc_threshold:
+            return api.TOO_OLD
+        page = ChangePage(state.engine, request.since, request.at)
+        resume = page.read(request.spans, request.first_at) if state.max_applied_ts > request.since else None
+        return api.Changes(page.changes, resume)
+
+    def _resolve_timestamp(
+        self, spans: list[tuple[bytes, bytes]], request: api.ReadIndex | api.ReadChanges, handle: Handle
+    ) -> Reply | None:
+        """Return None once the engine has every version that the sorted spans will ever have up to `request.at`."""
+        lowest = spans[0][0]
+        highest = spans[-1][1]
+        if (moved := self._boundaries.check_span(lowest, highest)) is not None:
             return moved
         if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
             return reply
-        for entry in self._locks.committing(request.start, request.end, request.at):
-            if (pending_key := self._first_pending_key(entry, request.start, request.end)) is not None:
-                return self._wait_for_writer(entry, pending_key, handle, request)
-        return api.AppliedIndex(self._state.range_id, self._state.applied_index)
+        for entry in self._locks.committing(lowest, highest, request.at):
+            for start, end in spans:
+                if (pending_key := self._first_pending_key(entry, start, end)) is not None:
+                    return self._wait_for_writer(entry, pending_key, handle, request)
+        return None
 
     def _first_pending_key(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
         """Return the lowest key in [start, end) that a committing transaction may write but has not made visible yet.

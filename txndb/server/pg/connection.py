@@ -27,7 +27,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
-from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
@@ -58,12 +58,16 @@ from txndb.server.pg.startup import (
     session_options,
     too_many_clients,
     tune_socket,
+    wants_replication,
 )
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
+from txndb.server.pg.walsender import start_replication
 from txndb.sql.bridge import CannotWaitError, bridged
+from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.replication.commands import StartReplication, is_command
 from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.queries.prepared import PreparedStatement
@@ -124,6 +128,7 @@ class PgConnection:
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
         self._terminated = False
+        self._is_walsender = False
         self._fast_path: FastPath | None = None
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
@@ -336,6 +341,7 @@ class PgConnection:
                 "no PostgreSQL user name specified in startup packet",
             )
         database, options, unknown = session_options(message.parameters)
+        self._is_walsender = wants_replication(message.parameters)
         if message.minor > 0 or unknown:
             self._out.append(backend.negotiate_protocol_version(0, unknown))
         async with handshake.authenticate(user, database):
@@ -354,6 +360,8 @@ class PgConnection:
         made = server.new_session(user, database, options)
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id
+        if self._is_walsender:
+            replication.make_walsender(self._session)
         self._session.inbox.on_arrival = self.stream.wake
         self._session.attach(handshake.connection(), self._terminate, self._send_notice_now)
         self._session.enable_streaming()
@@ -681,7 +689,10 @@ class PgConnection:
         assert session is not None
         self._skipping = False
         answered = len(self._out)
-        results = session.simple(message.sql)
+        if self._is_walsender and is_command(message.sql):
+            results = self._replication_results(session, message.sql)
+        else:
+            results = session.simple(message.sql)
         try:
             async for result in results:
                 columns = result.columns
@@ -709,6 +720,17 @@ class PgConnection:
                 with contextlib.suppress(TxndbError):  # the query has its response already
                     await close()
         self._send_ready()
+
+    async def _replication_results(self, session: Session, text: str) -> AsyncGenerator[Result, None]:
+        async def run() -> Result:
+            command = await replication.begin_command(session, text)
+            if not isinstance(command, StartReplication):
+                return await replication.run_command(session, command)
+            self._request_pending = False  # A node that drains ends the stream at once.
+            await start_replication(self.stream, session, command)
+            return Result("START_REPLICATION")
+
+        yield await session.guard.run(run(), is_endless=True)
 
     async def _simple_error(self, error: TxndbError) -> None:
         """Send an error for a simple Query, and mark the session's transaction as failed.

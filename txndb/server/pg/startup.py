@@ -10,6 +10,8 @@ from txndb import platform
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.pgwire import backend
 from txndb.silence import keep_probing
+from txndb.sql.replication.commands import physical_replication_error
+from txndb.sql.replication.plugin import Options
 from txndb.sql.session.api import Notice
 from txndb.sqlstate import SqlState
 
@@ -67,6 +69,15 @@ def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], li
         elif name not in ("user", "database", "replication"):
             settings[name] = value
     return parameters.get("database") or DEFAULT_DATABASE, settings, unknown
+
+
+def wants_replication(parameters: dict[str, str]) -> bool:
+    """Return whether a start-up packet asks for a logical replication connection. Raise 0A000 for a physical one."""
+    if parameters.get("replication") == "database":
+        return True
+    if Options(list(parameters.items())).flag("replication"):
+        raise physical_replication_error()
+    return False
 
 
 def greeting(user: str, reported: dict[str, str], process_id: int, secret: int) -> bytes:

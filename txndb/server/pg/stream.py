@@ -208,6 +208,10 @@ class PgStream(asyncio.Protocol):
         self._parser.trust_peer()
         self._parser.join_copy_data()
 
+    def join_copy_data(self, *, is_on: bool) -> None:
+        """Choose whether consecutive CopyData messages are merged, which suits COPY but not replication."""
+        self._parser.join_copy_data(is_on=is_on)
+
     def set_client_encoding(self, client_encoding: str) -> None:
         """Transcode the client's text from and to this encoding from now on."""
         self._encoding = transcoding_for(client_encoding)

@@ -294,8 +294,12 @@ class WatchedReplica(Replica):
         self._promises.parallel.on_request(sender, request)
         response = super().handle(request, handle)
         self._on_response(response)
-        if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok | api.AppliedIndex):
-            if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate | api.ReadIndex):
+        if holder is not None and isinstance(
+            response, api.Values | api.Rows | api.Ok | api.AppliedIndex | api.Changes
+        ):
+            if isinstance(
+                request, api.SnapshotGet | api.SnapshotScan | api.Validate | api.ReadIndex | api.ReadChanges
+            ):
                 self._promises.on_read(self._name, holder, request.at)
             if isinstance(request, api.Scan | api.SnapshotScan):
                 self._promises.on_scan(self._name, holder.state, request)

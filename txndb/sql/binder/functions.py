@@ -288,6 +288,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     result = found.result
     volatility = found.volatility
     st.has_effects |= volatility == "v"
+    st.may_write |= found.writes
     st.needs_own_transaction |= found.uses_transaction or (volatility == "v" and name != "nextval")
     st.reads_catalog |= found.reads_catalog and volatility == "s"
     called = fn if found.with_env else with_session

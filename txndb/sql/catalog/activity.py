@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from txndb.ids import RangeId
 from txndb.ranges.contention import Conflict
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 
@@ -45,6 +46,22 @@ class Connection(msgspec.Struct, frozen=True):
     server: tuple[str, int] | None = None
     tls: dict[str, str | int | bool | None] = msgspec.field(default_factory=lambda: {"ssl": False})
     """The session's columns of pg_stat_ssl."""
+
+
+class SlotUse(msgspec.Struct):
+    """A session's claim on a replication slot, which it streams or which is its temporary slot."""
+
+    run: int
+    state: str = ""
+    """While the session streams: "catchup", "streaming" or "stopping", as in pg_stat_replication."""
+    sent_lsn: int = 0
+    written_lsn: int = 0
+    flushed_lsn: int = 0
+    applied_lsn: int = 0
+    unconfirmed_lsn: int = 0
+    """The position from which sent transactions are not confirmed yet, or 0 if all are."""
+    reply_us: int = 0
+    awaited_ranges: list[RangeId] = []
 
 
 class SessionState(msgspec.Struct, kw_only=True):
@@ -86,6 +103,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     """The timestamps of the snapshots that the transaction has exported, by identifier. An imported snapshot has the
     empty string as its key.
     """
+    slots: dict[str, SlotUse] = {}
+    is_walsender: bool = False
 
 
 class RowLocks(msgspec.Struct, frozen=True):

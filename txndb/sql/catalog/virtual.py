@@ -22,6 +22,7 @@ from txndb.sql.catalog.activity import (
     Connection,
     CopyProgress,
     IndexProgress,
+    SlotUse,
     StatementFilter,
     StatementReport,
 )
@@ -226,6 +227,8 @@ class SessionInfo(msgspec.Struct):
     columnar: ColumnarCopies = ColumnarCopies()
     attached_backend: Backend | None = None
     """The services of the running session, or None if this object only serves to bind stored definitions."""
+    slots: dict[str, SlotUse] = {}
+    """The replication slots that the session has claimed, by name."""
 
     @property
     def backend(self) -> Backend:

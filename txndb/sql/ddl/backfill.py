@@ -26,8 +26,16 @@ from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.ranges import api
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
+from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
+    IndexDesc,
+    TableDesc,
+    encode_descriptor,
+    rowid_key,
+    table_fields,
+)
 from txndb.sql.catalog.key_versions import without_key_version
+from txndb.sql.catalog.replacements import Rewrite, record_replacement
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
@@ -51,6 +59,7 @@ from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 from txndb.txn.commit.write_set import split_into_entries
 from txndb.txn.gather import gather
 from txndb.txn.run import run
+from txndb.versions import Since
 
 BUFFERED_ROWS_MAX = 2000
 CHUNK_ROWS = 2000
@@ -371,7 +380,20 @@ async def rewrite_table(
 
     async with IndexWriter(c.kv, c.txn, new.index_ids) as writer:
         await each_row(c, source, fill)
-    c.discard(old, *old.all_indexes)
+        c.discard(old, *old.all_indexes)
+        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
+            await _hide_rewrite_from_slots(c, old, new, writer)
+
+
+async def _hide_rewrite_from_slots(
+    c: DdlContext, old: TableDesc, new: TableDesc, writer: IndexWriter
+) -> None:
+    """Ingest the copied rows however few they are, because at the commit timestamp they would be changes (rule X14)."""
+    if writer.pending:
+        await writer.flush()
+    written = c.catalog.by_id(old.id)  # `old` may have earlier changes of the same ALTER TABLE.
+    layout = written if isinstance(written, TableDesc) and written.primary.id == old.primary.id else old
+    record_replacement(c.txn, old, Rewrite(new.primary.id, encode_descriptor(layout)))
 
 
 def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:

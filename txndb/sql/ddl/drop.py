@@ -11,6 +11,8 @@ from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, Descriptor, SequenceDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.catalog.replacements import Truncation, record_replacement
+from txndb.sql.catalog.slots import delete_slot, lock_inactive_slot, read_slots
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.collations import own_collation
 from txndb.sql.ddl.context import DdlContext
@@ -41,6 +43,10 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
         raise sql_error(SqlState.OBJECT_IN_USE, f'database "{found.name}" cannot be dropped')
     if node.force:
         await _terminate_sessions(c, found.id)
+    for slot in await read_slots(c.txn.unlocked_view()):
+        if slot.database_id == found.id:
+            await lock_inactive_slot(c.txn, c.info, slot.name)
+            delete_slot(c.txn, slot.name)
     contents = c.catalog.dependents(found.id)
     for one in contents:
         if isinstance(one, TableDesc):
@@ -173,6 +179,8 @@ async def truncate(c: DdlContext, node: ast.Truncate) -> str:
     """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
     for table in truncated_tables(c, node):
         c.discard(table, *table.all_indexes)
+        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
+            record_replacement(c.txn, table, Truncation(node.cascade, node.restart_identity))
         c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
         if node.restart_identity:
             await _restart_identity(c, table)

@@ -27,7 +27,8 @@ WAIT_US = 1_000_000
 _RETIRED: Final = b"\x02"
 """The first byte of a garbage row's value if the index awaits a range deletion. A timestamp follows it.
 
-Other garbage rows hold the byte 01, or the key at which the next chunk of deletions begins.
+Other garbage rows begin with the byte 01 (`catalog.replacements`), or hold the key at which the next chunk of
+deletions begins.
 """
 
 

@@ -213,6 +213,8 @@ class CatalogFunction(Function):
     statement must keep its own context (rule B4). Volatile functions other than `nextval` are treated this way without
     the flag.
     """
+    writes: bool = False
+    """Whether the function writes in the caller's transaction, so that a query which calls it needs one."""
 
 
 def skip_null(merge: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:

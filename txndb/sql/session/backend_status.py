@@ -39,6 +39,9 @@ class BackendStatus:
         """Called to notify the connection that another session has terminated this one."""
         self.send_notice: Callable[[Notice], None] | None = None
         """Sends a notice to the client at once. Only a session with a connection has this."""
+        self.is_walsender = False
+        self.slot_snapshots: dict[str, int] = {}
+        """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
         self._explained_us = 0
         """The start of the last statement that got a notice about its wait."""
 
@@ -97,6 +100,8 @@ class BackendStatus:
             copying=info.copying,
             is_queued=self._context.job.queue is not None,
             snapshots=self.shared_snapshots(),
+            slots=info.slots,
+            is_walsender=self.is_walsender,
         )
         if block is not None and (txn := block.txn) is not None:
             report.transaction_us = txn.start_wall_us
@@ -114,7 +119,7 @@ class BackendStatus:
     def shared_snapshots(self) -> dict[str, int]:
         """Return the snapshots that the open transaction has exported or imported."""
         block = self._transactions.current
-        return {} if block is None or block.dead else block.shared_snapshots or {}
+        return self.slot_snapshots if block is None or block.dead else block.shared_snapshots or {}
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,

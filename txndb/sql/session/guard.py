@@ -107,6 +107,7 @@ class Guard:
         is_continuation: bool = False,
         new: Source | None = None,
         ends: bool = False,
+        is_endless: bool = False,
     ) -> T:
         """Await `work`, which is a statement or part of one, under admission control. `cancel` and the timeouts can end
         it.
@@ -116,6 +117,7 @@ class Guard:
           string.
         - `new` is the statement that `work` begins, which may be refused under overload.
         - `ends` means that `work` is part of ending a transaction, so it never waits in the admission queue.
+        - `is_endless` exempts a replication command from the timeouts.
         """
         pending_error = self._pending_cancel
         self._pending_cancel = None
@@ -139,7 +141,9 @@ class Guard:
         if CHARGED.get() is not results:
             CHARGED.set(results)
         timeouts = self._context.timeouts
-        timer = self._start_timer(since_s) if timeouts.statement_s or timeouts.transaction_s else None
+        timer = None
+        if (timeouts.statement_s or timeouts.transaction_s) and not is_endless:
+            timer = self._start_timer(since_s)
         try:
             if is_behind and not must_wait and not self._has_started():
                 # If the BEGIN and ROLLBACK around a refusal were charged, retries would starve their tenant.

@@ -107,7 +107,11 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
         )
     if exporter.database_id != info.database_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "cannot import a snapshot from a different database")
-    read_ts = Timestamp(exporter.snapshots[identifier])
+    await use_snapshot(transactions, block, Timestamp(exporter.snapshots[identifier]))
+
+
+async def use_snapshot(transactions: Transactions, block: Block, read_ts: Timestamp) -> None:
+    """Make a transaction that has not started read at `read_ts`, which stays protected from garbage collection."""
     new_block = transactions.new_block(explicit=True, read_only=True, at=read_ts, isolation=block.isolation)
     new_block.shared_snapshots = {"": read_ts}
     await _replace_block(transactions, block, new_block)

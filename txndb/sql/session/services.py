@@ -20,6 +20,7 @@ from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.lists import Folded
 from txndb.sql.parse.normalize import Normalized
+from txndb.sql.replication.feed import ChangeFeed
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
@@ -173,8 +174,15 @@ class SqlServices:
         self.admin: Admin = admin
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
         self.columnar = ColumnarCopies()
+        self.feed: ChangeFeed
+        """The node sets this before the first session."""
         self.server_version = server_version
-        self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
+        self.settings = {
+            "max_connections": str(kv.limits.connections),
+            "max_wal_senders": str(kv.limits.connections),
+            "max_replication_slots": str(kv.limits.replication_slots),
+            **(settings or {}),
+        }
         """The node's defaults for session parameters, in the form in which SET stores them."""
         self.ids = IdAllocator(kv)
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)

@@ -34,6 +34,7 @@ from txndb.sql.catalog.activity import Connection
 from txndb.sql.executor.execution_sets import may_run_as_set
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
+from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Outcome, Result
 from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.batching.submitter import Submitter
@@ -213,6 +214,7 @@ class Session:
         finally:
             self.context.locks.close()
             await self.temporary.drop()
+            await drop_temporary_slots(self.services.kv, self.context.info)
 
     # --- one statement
 

@@ -54,7 +54,7 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
             "wait_event": wait[1],
             "state": one.state,
             "query": one.query,
-            "backend_type": "client backend",
+            "backend_type": "walsender" if one.is_walsender else "client backend",
         }
 
 

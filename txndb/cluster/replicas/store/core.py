@@ -9,6 +9,7 @@ from typing import Final
 
 from txndb.clock import Clock
 from txndb.cluster.environment import Environment
+from txndb.cluster.identity import RECOVERED_KEY
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.replicas.store.capacity import Capacity
@@ -91,6 +92,7 @@ class Store:
         table = ReplicaTable()
         self.slots = table.slots
         self.resources = NodeResources(env.page_cache_bytes)
+        self.resources.may_have_lost_commits = engine.get(RECOVERED_KEY) is not None
         self.contention = ContentionLog(env.time)
         self.resources.contention = self.contention
         self.writer = EngineWriter(env, engine)

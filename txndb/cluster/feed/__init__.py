@@ -1,0 +1,1 @@
+"""Finds the cluster's row changes for logical replication, and looks after the replication slots."""

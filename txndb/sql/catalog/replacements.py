@@ -1,0 +1,49 @@
+"""Records why a table got a new primary index, so that logical replication can tell what changed (rule X14).
+
+The record is part of the old index's garbage row, which commits with the new descriptor.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import TableDesc, decode_descriptor
+from txndb.sql.catalog.store import garbage_key
+from txndb.txn.api import ReadView, Txn
+
+_DISCARDED: Final = b"\x01"
+
+
+class Truncation(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    cascade: bool
+    restart_identity: bool
+
+
+class Rewrite(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The rows were copied to the index `new_index_id`, below the commit timestamp."""
+
+    new_index_id: int
+    encoded_layout: bytes
+
+    @property
+    def layout(self) -> TableDesc:
+        """The table as it was just before the rewrite."""
+        table = decode_descriptor(self.encoded_layout)
+        assert isinstance(table, TableDesc)
+        return table
+
+
+_decoder: msgspec.msgpack.Decoder[Truncation | Rewrite] = msgspec.msgpack.Decoder(Truncation | Rewrite)
+
+
+def record_replacement(txn: Txn, old: TableDesc, reason: Truncation | Rewrite) -> None:
+    """Add the reason to the garbage row of a primary index that the transaction has discarded."""
+    txn.put(garbage_key(old.id, old.primary.id), _DISCARDED + msgspec.msgpack.encode(reason))
+
+
+async def read_replacement(view: ReadView, table_id: int, index_id: int) -> Truncation | Rewrite | None:
+    """Return why a primary index was replaced, if that is recorded. `view` must read at the commit's timestamp."""
+    (row,) = await view.get([garbage_key(table_id, index_id)])
+    return None if row is None or row == _DISCARDED else _decoder.decode(row[1:])

@@ -1,0 +1,131 @@
+"""Follows the catalog through time, so that each commit is decoded with the schema that it had (rules X13 and X14).
+
+An *epoch* lasts from one schema change to the next. Its first timestamp is special: the transaction that changed the
+schema may have created, truncated or rewritten tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import cached_property
+from heapq import nsmallest
+from typing import Final
+
+import msgspec
+
+from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.ids import Timestamp, physical_us
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.replacements import Rewrite, Truncation, read_replacement
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import VERSION_KEY, load_catalog, read_version
+from txndb.sql.executor.transient_rows import transient_span
+from txndb.sql.replication.feed import Window
+from txndb.sql.replication.plugin import Plugin
+from txndb.sql.replication.positions import end_of
+from txndb.storage.history import Period, Version
+from txndb.txn.api import KV, Snapshot, Span
+
+EPOCHS_MAX = 256
+"""A window ends after about this many schema changes."""
+
+_decode_versions: Final = msgspec.msgpack.Decoder(list[Version]).decode
+
+
+def primary_span(table: TableDesc) -> Span:
+    prefix = index_prefix(table.id, table.primary.id)
+    return prefix, prefix_end(prefix)
+
+
+def spans_of(tables: Iterable[TableDesc]) -> list[Span]:
+    """Return the spans in which the changes of tables are found."""
+    return [span for table in tables for span in (primary_span(table), transient_span(table.id))]
+
+
+@dataclass(eq=False)
+class Epoch:
+    """A catalog version, and what the transaction that began it did to the wanted tables."""
+
+    start: Timestamp
+    catalog: Catalog
+    tables: dict[int, TableDesc]
+    rewritten: dict[int, list[TableDesc]] = field(default_factory=dict)
+    """For each rewritten table, all the layouts under which that transaction may have written rows, in order."""
+    filled: dict[int, TableDesc] = field(default_factory=dict)
+    """The tables all of whose rows are new."""
+    truncations: dict[int, Truncation] = field(default_factory=dict)
+
+    @cached_property
+    def spans(self) -> list[Span]:
+        return spans_of(self.tables.values())
+
+    def layouts(self, table_id: int, commit_ts: int) -> list[TableDesc]:
+        """Return the layouts under which a commit's versions of a table are changes."""
+        if commit_ts == self.start and table_id in self.rewritten:
+            return self.rewritten[table_id]
+        return [self.tables[table_id]] if table_id in self.tables else []
+
+    def truncated_tables(self) -> list[TableDesc]:
+        return [self.filled[table_id] for table_id in sorted(self.truncations) if table_id in self.filled]
+
+
+async def epoch_at(kv: KV, plugin: Plugin, at: Timestamp, known: Catalog | None) -> Epoch:
+    """Return the epoch that contains a timestamp, for the commits above that timestamp."""
+    snapshot = kv.snapshot(at)
+    catalog = await load_catalog(snapshot, await read_version(snapshot), known)
+    return Epoch(at, catalog, {table.id: table for table in plugin.tables(catalog)})
+
+
+async def epochs_in(kv: KV, plugin: Plugin, first: Epoch, since: Timestamp, window: Window) -> list[Epoch]:
+    """Return `first`, which contains `since`, and the epochs that follow in a window. This may shorten the window."""
+    starts: list[int] = []
+    history = kv.snapshot(window.end).history(VERSION_KEY, VERSION_KEY + b"\0", Period(since, whole=False))
+    async for page in history:
+        starts += [commit_ts for _, commit_ts, _ in _decode_versions(page)]
+        if len(starts) > EPOCHS_MAX:
+            window.end = end_of(physical_us(Timestamp(nsmallest(EPOCHS_MAX, starts)[-1])))
+            starts = [start for start in starts if start <= window.end]
+    epochs = [first]
+    for start in map(Timestamp, sorted(starts)):
+        previous = epochs[-1].catalog
+        epoch = await epoch_at(kv, plugin, start, previous)
+        for before, after in epoch.catalog.changes_since(previous):
+            if isinstance(after, TableDesc) and (after.id in epoch.tables or after.strategy):
+                await _trace_primary_index(
+                    kv.snapshot(start), epoch, before if isinstance(before, TableDesc) else None, after
+                )
+        epochs.append(epoch)
+    return epochs
+
+
+async def _trace_primary_index(
+    snapshot: Snapshot, epoch: Epoch, before: TableDesc | None, after: TableDesc
+) -> None:
+    """Record in `epoch` how its first transaction got from a table's old primary index to its new one."""
+    layouts = []
+    index_id = None if before is None else before.primary.id
+    while index_id != after.primary.id:
+        reason = None if index_id is None else await read_replacement(snapshot, after.id, index_id)
+        if not isinstance(reason, Rewrite):
+            if reason is not None:
+                epoch.truncations[after.id] = reason
+            if after.id in epoch.tables:
+                epoch.filled[after.id] = after
+            return
+        layouts.append(_with_storage_of(reason.layout, after))
+        index_id = reason.new_index_id
+    if layouts and after.id in epoch.tables:
+        epoch.rewritten[after.id] = [*layouts, after]
+
+
+def _with_storage_of(layout: TableDesc, table: TableDesc) -> TableDesc:
+    """Return a table under its final name and in its final place, but with the columns and indexes of `layout`."""
+    return msgspec.structs.replace(
+        table,
+        columns=layout.columns,
+        next_position=layout.next_position,
+        primary=layout.primary,
+        has_primary_key=layout.has_primary_key,
+        indexes=layout.indexes,
+    )
