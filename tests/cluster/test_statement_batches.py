@@ -92,6 +92,48 @@ def test_batched_statements_share_one_raft_log_entry_and_see_earlier_writes(clie
     ]
 
 
+def test_x10_batch_writes_each_published_row_once_and_keeps_the_order_of_arrival(clients):
+    delete = "DELETE FROM t WHERE k = {} RETURNING v"
+    clients.warm(
+        "CREATE PUBLICATION p FOR TABLE t", ADD.format(0), INSERT.format(3, "c", 0, 1), delete.format(0)
+    )
+    assert clients.together(ADD.format(1), ADD.format(2), ADD.format(3)) == [1, 1, 1]
+    assert clients.together(*[ADD.format(1)] * 4, ADD.format(2), batches=4) == [2, 3, 4, 5, 2]
+    assert clients.together(delete.format(3), INSERT.format(3, "c", 7, 1), batches=2) == [1, 4]
+
+
+@pytest.mark.parametrize(
+    ("setup", "write", "ddl"),
+    [
+        ((), "DELETE FROM leaf", "CREATE PUBLICATION p FOR ALL TABLES"),
+        ((), "DELETE FROM leaf", "CREATE PUBLICATION p FOR TABLE top"),
+        ((), "DELETE FROM top", "CREATE PUBLICATION p FOR TABLE leaf"),
+        ((), "DELETE FROM parent WHERE id = 2", "CREATE PUBLICATION p FOR TABLE leaf"),
+        (
+            ("CREATE SCHEMA s", "CREATE PUBLICATION p FOR TABLES IN SCHEMA s"),
+            "DELETE FROM leaf",
+            "ALTER TABLE top SET SCHEMA s",
+        ),
+    ],
+)
+def test_x10_publishing_a_table_waits_for_its_running_writers(clients, setup, write, ddl):
+    clients.warm(
+        "CREATE TABLE top (id int REFERENCES parent ON DELETE CASCADE) PARTITION BY LIST (id)",
+        "CREATE TABLE leaf PARTITION OF top DEFAULT",
+        "CREATE TABLE unrelated (id int)",
+        "INSERT INTO top VALUES (2)",
+        *setup,
+    )
+    writer = clients.hold(write)
+    clients.warm("CREATE PUBLICATION other FOR TABLE unrelated")
+    (publishing,) = clients.start(ddl)
+    clients.world.wait(0.5)
+    assert not publishing.done()
+    clients.world.execute(writer, "ROLLBACK")
+    clients.world.finish(publishing)
+    assert clients.outcome(clients.world.start(writer.execute(write))) == "55000"
+
+
 def test_b3_failed_statement_writes_nothing_and_does_not_fail_its_batch(clients):
     clients.warm("UPDATE t SET v = v - 1 WHERE k = 0")
     outcomes = clients.together(

@@ -66,7 +66,7 @@ IGNORABLE_ARGUMENTS = {
     # PostgreSQL ignores these too, or nothing can depend on the object
     *("add_attribute._cascade", "rename_attribute._cascade", "retype_attribute._cascade", "revoke_role._"),
     *("default_revoke._cascade", "drop_policy._cascade", "drop_statistics._cascade", "drop_trigger._cascade"),
-    *("trigger_call._kind", "type_array_word.bound", "array_bound"),
+    *("drop_subscription._cascade", "trigger_call._kind", "type_array_word.bound", "array_bound"),
     # RESTORE always takes the latest backup of a location
     "restore._latest",
     # the action of rules that mean "none"
@@ -77,7 +77,7 @@ IGNORABLE_ARGUMENTS = {
 A parser action is a function that builds the syntax node for a grammar rule. `name` exempts that argument in every
 action, and `action.name` in one action.
 """
-UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *publication* *subscription* *replication*
+UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *subscription* *replication*
     *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
     pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905

@@ -460,6 +460,17 @@ def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
     return table_id, index_id, offset
 
 
+_ESCAPED_TRANSIENT_ID: Final = encode_int(TRANSIENT_INDEX_ID).replace(b"\x00", b"\x00\xff")
+
+
+def is_transient_version(engine_key: bytes) -> bool:
+    """Whether a `data_key` belongs to the index `TRANSIENT_INDEX_ID` of a table."""
+    if _ESCAPED_TRANSIENT_ID not in engine_key:
+        return False
+    decoded = decode_table_prefix(engine_key[1:-10].replace(b"\x00\xff", b"\x00"))
+    return decoded is not None and decoded[1] == TRANSIENT_INDEX_ID
+
+
 def index_span_of(key: bytes) -> tuple[bytes, bytes] | None:
     """Return the key span of the index to which a key belongs, or None if it belongs to none."""
     decoded = decode_table_prefix(key)

@@ -12,7 +12,7 @@ exact. A scan does not visit deleted keys, so its `max_version_ts` is an upper b
 deletion. `newest_version_ts` gives the exact value for a span.
 
 Garbage collection removes only versions that no read at or above the GC threshold can see. It removes a tombstone
-only together with all older versions of the key.
+only together with all older versions of the key. The image of a transient row (rule X11) expires like a tombstone.
 
 A scan reads only the live rows, and looks up in the history those that were changed or deleted after its timestamp. If
 the store no longer knows which keys were deleted since then, the scan visits every key in the history too. No function
@@ -33,7 +33,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.columns import DecodedColumns
-from txndb.encoding.keys import DATA, LIVE, data_key, data_span
+from txndb.encoding.keys import DATA, LIVE, data_key, data_span, is_transient_version
 from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
 from txndb.ids import TIMESTAMP_MAX
@@ -530,7 +530,7 @@ def gc(
                 continue
             decided = raw
             walked = 0
-            tombstone = b"" if stored else engine_key
+            tombstone = b"" if stored and not is_transient_version(engine_key) else engine_key
             continue
         if removed >= rows_max or has_read_enough:  # the tombstone stays: it still hides older versions
             return GcPage(removed, user_key(raw), timestamp_of(due_stamp))

@@ -27,7 +27,7 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final
 
-from txndb.encoding.keys import DATA, LIVE, prefix_end, store_key
+from txndb.encoding.keys import DATA, LIVE, is_transient_version, prefix_end, store_key
 from txndb.errors import InternalError
 from txndb.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
@@ -112,7 +112,8 @@ class VersionedEngine:
         """Apply a batch atomically. Versions may be written in any order, and more than once.
 
         A range deletion must cover all versions of a key or none. Single versions may be deleted only as garbage
-        collection does it: without changing a key's current value, and in a batch that writes no versions.
+        collection does it: without changing a key's current value, and in a batch that writes no versions. As an
+        exception, the only version of a transient row's image may be deleted.
         """
         self.physical.write(self._translate(batch) if self.migrated_end else batch)
         if self.dispatcher.groups:
@@ -136,6 +137,8 @@ class VersionedEngine:
                 translated.ops.append(op)
                 if DATA <= key < DATA_END:
                     removes_versions = True
+                    if is_transient_version(key):
+                        translated.delete(LIVE + key[1:-8])
             else:
                 translated.delete_range(key, min(value, LIVE))
                 if value > DATA:

@@ -61,6 +61,9 @@ class Attempt:
     yield_conflict: Conflict | None = None
     yield_validation: asyncio.Task[None] | None = None
 
+    notes: WriteBuffer | None = None
+    """See `Transaction.notes`."""
+
     def __init__(
         self, meta: api.TxnMeta, limits: NodeLimits, memory: MemoryBudget, upgrades: UpgradeTracker
     ) -> None:
@@ -142,6 +145,8 @@ class Attempt:
     def free_memory(self) -> None:
         """Give the attempt's memory and scratch files back to the node, after it has ended."""
         self.buffer.close()
+        if self.notes is not None:
+            self.notes.close()
         self.stop_yield_timer()
         self.footprint.cache.clear()
         if self.lock_memory is not None:

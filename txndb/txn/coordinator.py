@@ -36,6 +36,7 @@ from txndb.txn.api import (
     Validity,
 )
 from txndb.txn.attempt import Attempt
+from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import ingest
@@ -243,15 +244,28 @@ class Transaction:
 
     # --- savepoints
 
+    def notes(self) -> WriteBuffer:
+        """Return a map for the SQL layer, which spills and rolls back like the writes but is never committed."""
+        attempt = self.attempt
+        if attempt.notes is None:
+            attempt.notes = attempt.buffer.new_companion()
+        return attempt.notes
+
     def savepoint(self) -> int:
+        if self.attempt.notes is not None:
+            self.attempt.notes.savepoint()
         return self.attempt.buffer.savepoint()
 
     def rollback_to(self, savepoint: int) -> None:
         self.attempt.check_not_wounded()
         self.attempt.buffer.rollback_to(savepoint)
+        if self.attempt.notes is not None:
+            self.attempt.notes.rollback_to(savepoint)
 
     def release_savepoint(self, savepoint: int) -> None:
         self.attempt.buffer.release(savepoint)
+        if self.attempt.notes is not None:
+            self.attempt.notes.release(savepoint)
 
     def lock_mark(self) -> LockMark:
         return self.attempt.footprint.mark()

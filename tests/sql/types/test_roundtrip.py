@@ -46,6 +46,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "int2": st.integers(-(2**15), 2**15 - 1),
     "int4": INT32,
     "int8": INT64,
+    "pg_lsn": st.binary(min_size=8, max_size=8),
     "tid": st.integers(0, 2**48 - 1),
     "oid": st.integers(0, 2**32 - 1),
     "float8": st.floats(),

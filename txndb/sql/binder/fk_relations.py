@@ -7,6 +7,7 @@ may touch, just to record the dependency. DDL on any other table does not affect
 
 from __future__ import annotations
 
+from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, parents_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -71,3 +72,4 @@ def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | N
                 seen.add(child.id)
                 left.append(child)
                 use_parents(catalog, child)
+                publications.use_publications(catalog, child.id)

@@ -39,6 +39,8 @@ from txndb.sql.types import bits
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
+    ANYARRAY,
+    ANYELEMENT,
     BIT,
     BOOL,
     INT2,
@@ -472,11 +474,21 @@ def bind_set(
     name = call.name[-1]
     found = st.virtual.find_function(name, len(given))
     if found is not None and found.columns:
-        return CATALOG_ROWS, (_catalog_call(st, name, given, found),), list(found.columns)
+        return CATALOG_ROWS, (_catalog_call(st, name, given, found),), _catalog_columns(found, given)
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)
     note_member(st, call)
     return name, args, columns
+
+
+def _catalog_columns(function: CatalogFunction, given: list[Expr]) -> Results:
+    """Return the result columns of a catalog function, with anyelement resolved from its array argument."""
+    if function.arg_types != (ANYARRAY,):
+        return list(function.columns)
+    element = element_of(given[0].type)
+    if element is None:
+        raise missing(function.name, (given[0].type,))
+    return [(element if type_ == ANYELEMENT else type_, name) for type_, name in function.columns]
 
 
 def set_returning(

@@ -24,6 +24,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import cached_property
 from itertools import count
 from typing import Any, ClassVar, Final, NamedTuple
 
@@ -650,7 +651,7 @@ class PublishedSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     schema_id: int
 
 
-class PublicationDesc(_InSchema, frozen=True, tag="publication"):
+class PublicationDesc(_InSchema, frozen=True, dict=True, tag="publication"):
     """A publication (see `publications`). It belongs to the database as a whole, so its `schema_id` is 0."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("publication", "pg_publication")
@@ -665,8 +666,12 @@ class PublicationDesc(_InSchema, frozen=True, tag="publication"):
     acl: Acl | None = None
     """No privilege applies to a publication, so this is empty."""
 
+    @cached_property
+    def _members(self) -> dict[int, PublishedTable]:
+        return {member.table_id: member for member in self.tables}
+
     def member(self, table_id: int) -> PublishedTable | None:
-        return next((member for member in self.tables if member.table_id == table_id), None)
+        return self._members.get(table_id)
 
     def has_schema(self, schema_id: int) -> bool:
         return any(member.schema_id == schema_id for member in self.schemas)

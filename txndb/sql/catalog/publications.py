@@ -79,6 +79,16 @@ def publications_of(catalog: Catalog, table: TableDesc) -> list[PublicationDesc]
     return list(by_id.values()) if by_id and is_publishable(catalog, table) else []
 
 
+def use_publications(catalog: Catalog, table_id: int) -> None:
+    """Add the publications of a table that a plan writes to the plan's catalog read set (rule X10).
+
+    Otherwise a writer that was planned before CREATE PUBLICATION could commit after it, without following its rules.
+    """
+    table = catalog.descriptors.get(table_id)
+    if isinstance(table, TableDesc):  # It may be a view with INSTEAD OF triggers.
+        publications_of(catalog, table)
+
+
 def published_as(catalog: Catalog, publication: PublicationDesc, table: TableDesc) -> TableDesc | None:
     """Return the table under whose name a publication sends the changes of `table`, or None if it sends none."""
     if table.database_id != publication.database_id:

@@ -29,6 +29,7 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, Rows, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
+from txndb.sql.executor.published_writes import published_writes
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import PointTxn
@@ -237,15 +238,18 @@ class RowWriter:
         inputs.
         """
         self.unique = tuple(c for c in codec.secondary if c.unique)
+        self.published = published_writes(catalog, codec)
         self.queues_after_checks = has_after_checks(catalog, codec.table)
         self._checked_columns = _checked_columns(codec.table) if self.queues_after_checks else set()
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
-        """Count written rows, report them to running statements, and queue their end-of-statement checks.
+        """Count written rows, report them to publications and running statements, and queue their checks.
 
         `new` is empty for a delete, and `old` for an insert. For an update the lists are parallel.
         """
         x.work.block.count_rows(self.codec.table.id, len(old), len(new))
+        if self.published is not None:
+            self.published.on_written(txn_of(x), old, new)
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
         if self.queues_after_checks and (old or new):

@@ -21,6 +21,7 @@ from txndb.sql.binder.merge import bind_merge
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.optimizer.columnar import with_columnar
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, above, compact
@@ -278,6 +279,8 @@ def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
     if bound.kind != StatementKind.INSERT:
         logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
     inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None
+    for table_id in (bound.table.id,) if inheritance is None else inheritance.children:
+        publications.use_publications(bind_context.catalog, table_id)
     output = (
         None if bound.returning is None else output_columns(bind_context, list(bound.names), bound.returning)
     )

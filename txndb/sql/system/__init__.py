@@ -41,6 +41,7 @@ from txndb.sql.system import (
     objects,
     partitions,
     properties,
+    publications,
     roles,
     routines,
     sizes,
@@ -66,6 +67,7 @@ _MODULES: Final = (
     extensions,
     objects,
     partitions,
+    publications,
     roles,
     views,
 )
@@ -99,6 +101,7 @@ def catalog_functions() -> list[CatalogFunction]:
         *object_identity.identity_functions(),
         *privilege_functions(),
         *properties.property_functions(),
+        *publications.publication_functions(),
         *transactions.transaction_functions(),
         *statistics.statistics_functions(),
         *sizes.size_functions(),

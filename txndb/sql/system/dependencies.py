@@ -116,6 +116,7 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     for name, system_catalog, oid in _members(builtins):
         if name and EXTENSIONS[name].id in installed:
             yield _row((system_catalog, oid, 0), installed[EXTENSIONS[name].id], "e")
+    yield from _of_publications(catalog, here)
     for found in (
         *catalog.relations(here),
         *catalog.types(here),
@@ -145,6 +146,15 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
             yield _row(
                 _located(catalog, source), _located(catalog, target), "i" if is_identity else "na"[automatic]
             )
+
+
+def _of_publications(catalog: Catalog, database_id: int) -> Iterator[Row]:
+    for publication in catalog.publications(database_id):
+        for source, target, automatic in dict.fromkeys(edges_of(publication)):
+            member = _located(catalog, source)
+            if automatic:
+                yield _row(member, locate(publication), "a")
+            yield _row(member, _located(catalog, target), "a" if automatic else "n")
 
 
 def _column(relation: Any, position: int) -> ColumnDesc:

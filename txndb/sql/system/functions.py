@@ -48,16 +48,17 @@ from txndb.sql.system.objects import (
     index_definition,
 )
 from txndb.sql.system.partitions import bound_definition
+from txndb.sql.system.publications import filter_text
 from txndb.sql.system.triggers import trigger_definition
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ACLITEM,
     ANY,
+    ANYARRAY,
+    ANYELEMENT,
     BOOL,
     CHAR_INTERNAL,
     INET,
-    INT2,
-    INT2VECTOR,
     INT4,
     INT8,
     NAME,
@@ -254,6 +255,8 @@ def _stored_expression(context: CatalogContext, owner: Any, kind: str, key: int,
             return ", ".join(
                 held_text(context, owner, at, pretty) for at in positions if owner.column_at(at).hidden
             )
+        case "FILTER":
+            return filter_text(context, owner, key, pretty=pretty)
         case "CHECK":
             return definition_sql(context, owner.checks[key].expression, owner, pretty)
     policy = {policy.id: policy for policy in owner.policies}[key]
@@ -556,7 +559,7 @@ def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str
 
 
 def _expanded(context: CatalogContext, items: list[Datum]) -> list[tuple[Datum, int]]:
-    return [(item, at) for at, item in enumerate(items, 1)]
+    return [(None if isinstance(item, list) else item, at) for at, item in enumerate(items, 1)]
 
 
 def _databases_in(context: CatalogContext, tablespace: int) -> list[tuple[int]]:
@@ -585,7 +588,7 @@ def _sets() -> Rows:
     )
     yield f("pg_get_keywords", (), RECORD, _keywords, columns=words)
     yield f("pg_available_extensions", (), RECORD, available_extensions, columns=extensions)
-    yield f("_pg_expandarray", (INT2VECTOR,), RECORD, _expanded, columns=((INT2, "x"), (INT4, "n")))
+    yield f("_pg_expandarray", (ANYARRAY,), RECORD, _expanded, columns=((ANYELEMENT, "x"), (INT4, "n")))
 
 
 def general_functions() -> list[CatalogFunction]:

@@ -189,6 +189,23 @@ def _default_acl(context: CatalogContext, row: Row) -> Identity:
     return Identity("default acl", description, identity, [role, *schemas], [row["defaclobjtype"]])
 
 
+def _in_publication(context: CatalogContext, kind: str, member: Identity, publication_oid: int) -> Identity:
+    name = rows_by(context, "pg_publication")[publication_oid]["pubname"]
+    description = f"publication of {member.description} in publication {name}"
+    return Identity(kind, description, f"{member.identity} in publication {name}", member.names, [name])
+
+
+def _published_table(context: CatalogContext, row: Row) -> Identity:
+    return _in_publication(
+        context, "publication relation", _relation_at(context, row["prrelid"]), row["prpubid"]
+    )
+
+
+def _published_schema(context: CatalogContext, row: Row) -> Identity:
+    schema = _global("schema", "nspname", context, rows_by(context, "pg_namespace")[row["pnnspid"]])
+    return _in_publication(context, "publication namespace", schema, row["pnpubid"])
+
+
 class _Catalog(NamedTuple):
     """How to name the objects of one system catalog.
 
@@ -208,6 +225,8 @@ _CATALOGS: Final = {
     "pg_operator": _Catalog(_operator, ("operator",)),
     "pg_type": _Catalog(_type, ("type",)),
     "pg_cast": _Catalog(_cast, ("cast",)),
+    "pg_publication_rel": _Catalog(_published_table, ("publication relation",)),
+    "pg_publication_namespace": _Catalog(_published_schema, ("publication namespace",)),
     "pg_default_acl": _Catalog(_default_acl, ("default acl",)),
     **{
         relation: _Catalog(partial(_part, kind, name, owner), (kind,))
@@ -226,6 +245,7 @@ _CATALOGS: Final = {
             ("pg_tablespace", "tablespace", "spcname"),
             ("pg_language", "language", "lanname"),
             ("pg_extension", "extension", "extname"),
+            ("pg_publication", "publication", "pubname"),
             ("pg_am", "access method", "amname"),
         )
     },

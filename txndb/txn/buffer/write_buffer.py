@@ -279,6 +279,13 @@ class WriteBuffer:
 
     # --- savepoints
 
+    def new_companion(self) -> WriteBuffer:
+        """Return an empty buffer without limits, which has as many open savepoints as this one."""
+        companion = WriteBuffer(UNLIMITED, self._budget, self._owner)
+        for _ in self._epochs:
+            companion.savepoint()
+        return companion
+
     def savepoint(self) -> int:
         """Open a savepoint."""
         self._memtable.savepoint()

@@ -12,7 +12,7 @@ from txndb.sql.ddl.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.writer import has_after_checks, unique_violation
+from txndb.sql.executor.writer import has_after_checks, txn_of, unique_violation
 from txndb.sql.session.block import Block
 from txndb.txn.api import KV, Txn
 from txndb.versions import Since
@@ -36,6 +36,8 @@ class BulkLoader:
             raise error
         await self.writer.write(writes)
         x.work.block.count_rows(self._target.table.id, 0, len(rows))
+        if (published := self._target.writer.published) is not None:
+            published.on_written(txn_of(x), [], rows)
         return len(rows)
 
 

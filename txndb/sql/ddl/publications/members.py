@@ -130,7 +130,8 @@ def _is_system_column(table: TableDesc, name: str) -> bool:
     return name in _SYSTEM_COLUMNS if column is None else column.hidden
 
 
-def _refuse_filter(detail: str, position: int) -> NoReturn:
+def _refuse_filter(detail: str, expr: ast.Expr) -> NoReturn:
+    position = min((node.pos for node in nodes_in(expr) if node.pos), default=0)
     raise sql_error(
         SqlState.FEATURE_NOT_SUPPORTED,
         "invalid publication WHERE expression",
@@ -143,14 +144,18 @@ def _row_filter(c: DdlContext, table: TableDesc, expr: ast.Expr) -> Definition:
     """Bind a row filter. It is evaluated long after the commit, so its result must depend only on the row."""
     for node in nodes_in(expr):
         if isinstance(node, ast.ColumnRef) and _is_system_column(table, node.parts[-1]):
-            _refuse_filter("System columns are not allowed.", node.pos)
+            _refuse_filter("System columns are not allowed.", expr)
+        if isinstance(node, ast.Query | ast.SqlValueFunction):
+            _refuse_filter(
+                "Only columns, constants, and immutable built-in operators and functions are allowed.", expr
+            )
     definition = define_row_filter(c.statement(), table, expr)
     parts = list(walk(row_binder(c.statement(), table).bind_condition(expr, "PUBLICATION WHERE")))
     has_domain = any(table.column_at(position).domain_id for position in definition.own_columns)
     if has_domain or any(part.type.oid >= USER_TYPES or type_extension(part.type.oid) for part in parts):
-        _refuse_filter("User-defined types are not allowed.", expr.pos)
+        _refuse_filter("User-defined types are not allowed.", expr)
     if any(part.type.collation and part.type.collation.id for part in parts):
-        _refuse_filter("User-defined collations are not allowed.", expr.pos)
+        _refuse_filter("User-defined collations are not allowed.", expr)
     if any(map(is_mutable, parts)) or any(reference.object_id for reference in definition.references):
-        _refuse_filter("User-defined objects and mutable functions are not allowed.", expr.pos)
+        _refuse_filter("User-defined objects and mutable functions are not allowed.", expr)
     return definition

@@ -39,6 +39,7 @@ class ModifyTable:
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
         self._dml = dml = CompiledDml(builder, plan, row_at_a_time)
         self.target = dml.target
+        self._published = dml.target.writer.published
         self.row_at_a_time = row_at_a_time
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
@@ -61,6 +62,9 @@ class ModifyTable:
 
     async def run(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         """Run the statement over all rows of its input."""
+        if self._published is not None:
+            for event in self._dml.events:
+                self._published.check_identity(event)
         if self.row_at_a_time:
             state = self._begin(x)
             if self._is_insert:

@@ -232,8 +232,9 @@ class ResultRelation:
             results.append((*stored, existing is not None))
         if error is not None:
             raise error
-        self.writer.queue_after_checks(x, [], inserted)
+        # An inserted row may have taken the key that an updated row gave up, but is never updated itself.
         self.writer.queue_after_checks(x, old, updated)
+        self.writer.queue_after_checks(x, [], inserted)
         return results
 
 

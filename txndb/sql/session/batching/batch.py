@@ -12,13 +12,14 @@ Invariants:
 2. No result or error is delivered before the batch has committed (rule B2).
 3. A batch never waits for a running transaction while it holds a lock, so it is never part of a deadlock (rule B3).
 4. Every member ends exactly once, or returns to a queue.
+5. A batch writes each published row at most once, because the stream shows only committed versions (rule X10).
 """
 
 from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, Protocol
 
 from txndb.errors import (
@@ -53,6 +54,9 @@ class Queue(Protocol):
 
     def add(self, member: Member) -> None:
         """Queue a member for a later batch."""
+
+    def add_first(self, members: list[Member]) -> None:
+        """Queue members ahead of those that are waiting."""
 
     def wait_for_lock(self, member: Member, key: bytes) -> None:
         """Move a member to the queue of a key that another transaction has locked."""
@@ -235,6 +239,10 @@ class WriteBatch(Batch):
         """The INSERT statements that did not read their keys, and rely on the commit to check that the keys do not
         exist.
         """
+        self._published_keys: set[bytes] = set()
+        """The rows of published tables that finished statements have written."""
+        self._postponed: list[Member] = []
+        """The statements that need one of those rows too, and must wait for the next batch."""
 
     async def _execute(self) -> None:
         if key := self._queue.busy_key:
@@ -243,6 +251,23 @@ class WriteBatch(Batch):
         waiting = list(self._members)
         while waiting := [member for member in waiting if self._advance(member)]:
             waiting = await self._read_round(waiting)
+        if self._postponed:
+            self._requeue_postponed()
+
+    def _repeats_published_row(self, keys: Iterable[bytes]) -> bool:
+        """Whether writing these keys would replace a version that the stream must show (rule X10).
+
+        A statement reads each row exclusively before it writes it, and starts again if that row changes.
+        """
+        return not self._published_keys.isdisjoint(keys)
+
+    def _requeue_postponed(self) -> None:
+        """Put the postponed statements at the head of the queue, so that newer ones cannot starve them."""
+        for member in self._postponed:
+            self._remove(member)
+            if member.reads or member.writes:
+                member.start()
+        self._queue.add_first(self._postponed)
 
     def _advance(self, member: Member) -> bool:
         """Run a statement with the values that the batch has read so far. Return whether it needs more keys."""
@@ -258,6 +283,9 @@ class WriteBatch(Batch):
             mode = member.mode
             if mode < Lock.SHARED:
                 return True
+            if self._published_keys and mode is Lock.EXCLUSIVE and self._repeats_published_row(keys):
+                self._postponed.append(member)
+                return False
             for key in keys:
                 if locks.get(key, 0) < mode and not self._assume_absent(member, keys):
                     return True
@@ -302,6 +330,8 @@ class WriteBatch(Batch):
             else:
                 txn.put(key, value)
         self._values.update(member.writes)
+        if prefix := member.executable.published_prefix:
+            self._published_keys.update(key for key in member.writes if key.startswith(prefix))
         for counts in member.row_counts:
             self._block.count_rows(*counts)
 

@@ -87,6 +87,13 @@ class BatchQueue:
         if not queue._is_busy and len(queue._waiting) >= queue._expected_members:
             queue._start_next()
 
+    def add_first(self, members: list[Member]) -> None:
+        queue = self._queues.setdefault(self._name, self)
+        later_members = queue._waiting
+        queue._waiting = []
+        for member in (*members, *later_members):
+            queue.add(member)
+
     def wait_for_lock(self, member: Member, key: bytes) -> None:
         if member.interruption is not None or member.context.timeouts.lock_us:
             member.on_end(member, is_final=False)
