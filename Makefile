@@ -102,6 +102,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/large.py
 	$(BIN)/python bench/aged.py
 	$(BIN)/python bench/everyday.py
+	$(BIN)/python bench/replication.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/overload.py
 	$(BIN)/python bench/overload.py --nodes 3

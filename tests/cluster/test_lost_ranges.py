@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
+from tests.support.replication import consumer
 from txndb.cluster import lost_ranges
 from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.errors import TxndbError
@@ -206,3 +207,11 @@ def test_range_with_system_data_is_not_given_up():
         (lost,) = recovery.lost_ranges()
         assert "Restore a backup into a new cluster" in lost.left_because
         assert recovery.recover() == []
+
+
+def test_forced_recovery_invalidates_replication_slots():
+    world = with_lonely_range()
+    world.sql(consumer.CREATE_SLOT)
+    recovered(world)
+    error = consumer.error_of(world, "SELECT pg_logical_slot_peek_changes('s', NULL, NULL)")
+    assert (error.code, "forced recovery" in error.detail) == ("55000", True)

@@ -105,7 +105,7 @@ class WalSender:
         self._stream = stream
         self._last_commit_lsn = 0
         self._unflushed_bytes = 0
-        self._timeout_s = int(session.context.settings.get("wal_sender_timeout")) / 1000
+        self._timeout_s = session.context.timeouts.wal_sender_s
         self._heard_s = asyncio.get_running_loop().time()
 
     async def run(self, slot: Slot) -> None:

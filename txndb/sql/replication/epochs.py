@@ -55,6 +55,8 @@ class Epoch:
     filled: dict[int, TableDesc] = field(default_factory=dict)
     """The tables all of whose rows are new."""
     truncations: dict[int, Truncation] = field(default_factory=dict)
+    altered: dict[int, TableDesc] = field(default_factory=dict)
+    """The earlier descriptors of the tables that the transaction changed, by the id of their primary index."""
 
     @cached_property
     def spans(self) -> list[Span]:
@@ -103,6 +105,8 @@ async def _trace_primary_index(
     snapshot: Snapshot, epoch: Epoch, before: TableDesc | None, after: TableDesc
 ) -> None:
     """Record in `epoch` how its first transaction got from a table's old primary index to its new one."""
+    if before is not None:
+        epoch.altered[before.primary.id] = before
     layouts = []
     index_id = None if before is None else before.primary.id
     while index_id != after.primary.id:

@@ -214,7 +214,7 @@ class Stream:
             head[0][0] is None or (len(head) > 1 and constraining_indexes(codec))
         ):
             with closing(self._new_buffer()) as buffer:
-                await UniqueOrder(self._services.kv, codec, group.commit_ts, buffer, emit).run(pages)
+                await UniqueOrder(self._services.kv, codec, group, buffer, emit).run(pages)
             return
         for number, page in enumerate(pages):
             for old, new in page:

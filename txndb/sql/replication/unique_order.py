@@ -17,11 +17,12 @@ from typing import Final
 import msgspec
 
 from txndb.ids import Timestamp
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.index_values import IndexValues, virtual_inputs
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.transient_rows import TransientRow, decode_transient
 from txndb.sql.replication.plugin import DELETE, INSERT, UPDATE
-from txndb.sql.replication.sorting import Images
+from txndb.sql.replication.sorting import Group, Images
 from txndb.txn.api import KV
 from txndb.txn.buffer.write_buffer import WriteBuffer
 
@@ -66,6 +67,14 @@ def constraining_indexes(codec: TableCodec) -> list[IndexCodec]:
     ]
 
 
+def _input_definitions(table: TableDesc, index: IndexDesc) -> list[object]:
+    columns = map(table.column_at, index.inputs)
+    return [
+        index.where >= 0,
+        *(column.generated if column.virtual else column.position for column in columns),
+    ]
+
+
 def in_pages(images: Iterable[Images]) -> Iterator[list[Images]]:
     page = []
     size_bytes = 0
@@ -83,12 +92,13 @@ def in_pages(images: Iterable[Images]) -> Iterator[list[Images]]:
 class UniqueOrder:
     """Emits the updates and transient rows of one table in one commit."""
 
-    def __init__(
-        self, kv: KV, codec: TableCodec, commit_ts: Timestamp, buffer: WriteBuffer, emit: Emit
-    ) -> None:
+    def __init__(self, kv: KV, codec: TableCodec, group: Group, buffer: WriteBuffer, emit: Emit) -> None:
         self._kv = kv
         self._codec = codec
-        self._commit_ts = commit_ts
+        self._commit_ts = group.commit_ts
+        self._altered = (
+            group.epoch.altered.get(codec.primary.id) if group.commit_ts == group.epoch.start else None
+        )
         self._buffer = buffer
         self._emit = emit
         self._indexes = constraining_indexes(codec)
@@ -98,6 +108,8 @@ class UniqueOrder:
         self._entry_count = 0
         self._step_count = 0
         self._has_transient_rows = False
+        self._splits_all = False
+        """Whether it is unknown with which updates a transient row conflicts."""
         self._exclusion_changes = 0
 
     async def run(self, pages: Iterable[list[Images]]) -> None:
@@ -178,12 +190,22 @@ class UniqueOrder:
         rows = [list(codec.decode(stored)) for stored in stored_rows]
         for index in self._indexes:
             if rows and virtual_inputs(codec.table, index.index):
-                values = IndexValues(codec.table, index.index, codec.key_of)
+                stored_in = self._before_rebuild(index.index) if at < self._commit_ts else index.index
+                values = IndexValues(codec.table, stored_in, codec.key_of)
                 records = await self._kv.snapshot(at).get(list(map(values.key, rows)))
                 for row, record in zip(rows, records, strict=True):
                     if record is not None:
                         values.fill(row, record)
         return list(map(tuple, rows))
+
+    def _before_rebuild(self, index: IndexDesc) -> IndexDesc:
+        """Return an index under the id that it had before the commit, which may have run REINDEX."""
+        if self._altered is not None:
+            inputs = _input_definitions(self._codec.table, index)
+            for earlier in self._altered.indexes:
+                if _input_definitions(self._altered, earlier) == inputs and earlier.valid:
+                    return msgspec.structs.replace(index, id=earlier.id)
+        return index
 
     def _unique_keys(self, row: Row) -> list[bytes]:
         keys = [index.unique_key(row) for index in self._indexes if index.is_alone(row)]
@@ -195,7 +217,10 @@ class UniqueOrder:
         """Emit a transient row before the updates if none of them starts with its values, or else keep it."""
         row = decode_transient(encoded)
         keys = [row.key, *row.unique_keys]
-        if self._excluded_positions or any(self._get(_OLD_HOLDER + key) for key in keys):
+        prefixes = tuple(index.prefix for index in self._indexes)
+        if self._excluded_positions or not all(key.startswith(prefixes) for key in row.unique_keys):
+            self._splits_all = True
+        if self._splits_all or any(self._get(_OLD_HOLDER + key) for key in keys):
             row_id = self._append(_LATE_TRANSIENT, encoded)
             self._buffer.put_all({_LATE_KEY + key: row_id for key in keys})
         else:
@@ -208,7 +233,7 @@ class UniqueOrder:
     def _must_split(self, update: _Update) -> bool:
         if not self._has_transient_rows:
             return update.changes_exclusion
-        return bool(self._excluded_positions) or any(self._get(_LATE_KEY + key) for key in update.new_keys)
+        return self._splits_all or any(self._get(_LATE_KEY + key) for key in update.new_keys)
 
     def _split(self, update_id: bytes) -> None:
         update = _decode_update(self._get(update_id))

@@ -37,6 +37,7 @@ class Timeouts:
         self.idle_s = int(settings.get("idle_session_timeout")) / MS
         self.idle_transaction_s = int(settings.get("idle_in_transaction_session_timeout")) / MS
         self.lock_us = int(settings.get("lock_timeout")) * MS
+        self.wal_sender_s = int(settings.get("wal_sender_timeout")) / 1000
         self.deadlock_us = int(settings.get("deadlock_timeout")) * MS
         self.reader_yield_us = int(settings.get("txndb.reader_yield_after")) * MS
         self.has_idle_timeout = bool(self.idle_s or self.idle_transaction_s or self.transaction_s)

@@ -1,0 +1,90 @@
+"""A slot keeps the history that it needs, and fails instead of skipping changes (rules X15 to X18)."""
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.cluster.disk_space import set_free_space
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
+from txndb.cluster.feed import slot_monitor
+from txndb.cluster.sqlnode import SqlNode
+from txndb.versions import Since
+
+PEEK = "SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)"
+STATUS = "SELECT wal_status FROM pg_replication_slots"
+
+
+@pytest.fixture
+def world(monkeypatch):
+    monkeypatch.setattr(slot_monitor, "CHECK_INTERVAL_US", 1_000_000)
+    monkeypatch.setattr(slot_monitor, "NOTICE_US", 4_000_000)
+    monkeypatch.setattr(slot_monitor, "ORPHAN_US", 2_000_000)
+    made = LeaseWorld()
+    made.at(1, "CREATE TABLE t (k int PRIMARY KEY)", CREATE_SLOT, "INSERT INTO t VALUES (1)")
+    return made
+
+
+def test_changes_outlast_garbage_collection_and_restarts(world):
+    world.at(1, "DELETE FROM t", "DROP TABLE t")
+    world.wait(15)
+    for number in (1, 2, 3):
+        world.restart(number)
+    assert changes(world) == ["BEGIN", "t: INSERT: k:1", "COMMIT", "BEGIN", "t: DELETE: k:1", "COMMIT"]
+
+
+def test_slot_whose_versions_were_collected_fails(world, monkeypatch):
+    async def no_protections(self):
+        return []
+
+    monkeypatch.setattr(SqlNode, "slot_protections", no_protections)
+    world.wait(10)
+    assert error_of(world, PEEK).code == "55000"
+
+
+def test_slot_without_a_reader_is_announced_and_then_invalidated(world):
+    node = world.node(3)
+    node.limits = replace(node.limits, idle_slot_us=4_000_000)
+    world.wait(5)
+    assert node.metrics()['txndb_slot_at_risk{"slot": "s"}'] == 1
+    assert world.at(1, STATUS) == [("reserved",)]
+    world.wait(6)
+    assert world.at(1, STATUS) == [("lost",)]
+    assert "no reader" in error_of(world, PEEK).detail
+
+
+def test_old_slot_is_invalidated_when_a_disk_is_nearly_full(world):
+    set_free_space(world, 3, slot_monitor.LOG_ROOM_BYTES_MIN + 1)
+    world.wait(12)
+    assert "the disk of node 3" in error_of(world, PEEK).detail
+
+
+def test_temporary_slot_of_a_dead_node_is_dropped(world):
+    world.at(3, "SELECT pg_copy_logical_replication_slot('s', 'brief', true)")
+    world.wait(5)
+    names = "SELECT slot_name FROM pg_replication_slots"
+    assert world.at(1, names) == [("brief",), ("s",)]
+    world.hosts[2].kill()
+    world.wait(10)
+    assert world.at(1, names) == [("s",)]
+
+
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
+def test_changes_are_consumed_only_if_the_transaction_commits(world, level):
+    get = PEEK.replace("peek", "get")
+    session = world.connect(2)
+    for end in ("ROLLBACK", "COMMIT"):
+        assert world.execute(session, f"BEGIN ISOLATION LEVEL {level}", get) == [(3,)]
+        assert world.execute(session, get) == [(0,)]
+        world.execute(session, end)
+    assert changes(world) == []
+
+
+def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
+    world.at(1, "SELECT pg_drop_replication_slot('s')", "CREATE DATABASE other")
+    world.execute(world.connect(1, "other"), CREATE_SLOT)
+    assert error_of(world, PEEK).code == "55000"
+    assert world.at(1, "DROP DATABASE other", STATUS) == []
+
+
+def test_slots_need_the_cluster_version():
+    assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
