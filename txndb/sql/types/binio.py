@@ -75,6 +75,8 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
     element = element_of(sql_type)
     if element is not None:
         encode_element = binary_encoder(element, ctx)
+        if sql_type.is_vector:
+            return lambda value: _encode_array(with_bounds(value, (0,)), element.oid, encode_element)
         return lambda value: _encode_array(value, element.oid, encode_element)
     raise sql_error(
         SqlState.UNDEFINED_FUNCTION,
