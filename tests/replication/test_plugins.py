@@ -55,6 +55,8 @@ STATEMENTS = (
     "DROP TABLE later",
 )
 CALLS = (
+    "pg_current_xact_id() AS id WHERE id > '0'::xid8",
+    "pg_last_wal_receive_lsn() AS lsn WHERE lsn IS NULL",
     "pg_logical_slot_peek_changes(NULL, NULL, NULL)",
     "pg_logical_slot_peek_changes('missing', NULL, NULL)",
     "pg_logical_slot_peek_changes('as_text', NULL, NULL, 'unknown', 'on')",

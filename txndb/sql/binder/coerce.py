@@ -298,6 +298,8 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
         raise sql_error(
             SqlState.INVALID_SCHEMA_NAME, f'schema "{name.parts[0]}" does not exist', position=name.pos
         )
+    if name.name == "xid8":  # pg_current_xact_id() returns a bigint.
+        name = msgspec.structs.replace(name, parts=("int8",))
     try:
         # ("bpchar" is the parser's name for CHAR, which has a length; "char" in quotes is the one-byte type)
         found = lookup_type(name.name, modifiers, quoted=True)

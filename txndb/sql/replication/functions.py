@@ -45,6 +45,11 @@ class SlotFunctions:
     def definitions(self) -> Iterator[CatalogFunction]:
         for name in ("pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn"):
             yield CatalogFunction(name, (), PG_LSN, lambda _: to_datum(current_lsn(self._kv)), volatility="v")
+        for name in (
+            "pg_last_wal_receive_lsn",
+            "pg_last_wal_replay_lsn",
+        ):  # They are NULL except on a standby.
+            yield CatalogFunction(name, (), PG_LSN, lambda _: None, reads_catalog=False)
         function = partial(CatalogFunction, volatility="v", writes=True)
         creating = partial(function, optional=2, columns=((NAME, "slot_name"), (PG_LSN, "lsn")))
         yield creating("pg_create_logical_replication_slot", (NAME, NAME, BOOL, BOOL), RECORD, self._create)
