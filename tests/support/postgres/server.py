@@ -69,6 +69,7 @@ def temporary_postgres(*, autovacuum: bool = True) -> Iterator[str]:
         port = free_port()
         options = (
             f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC -c autovacuum={autovacuum}"
+            " -c wal_level=logical"
         )
         if run(postgres_program("pg_ctl"), "-D", data, "-w", "-o", options, "start") == 0:
             break
