@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.replication.consumer import CREATE_SLOT, Consumer, ServerError, changes, error_of
+from txndb.cluster.feed.idle_ranges import IdleRanges
+from txndb.encoding.keys import KEY_MAX, TABLES
 from txndb.pgwire import frontend
 from txndb.sql.replication.positions import current_lsn
 from txndb.sql.types.lsn import format_lsn
@@ -88,6 +90,23 @@ def test_stream_lets_idle_ranges_stay_quiescent(world):
     assert keys(consumer.read_to(now(world))) == [11]
 
 
+def test_quiescent_leader_that_has_been_replaced_reports_no_idle_range(world):
+    """A leader that is cut off does not notice, because a quiescent range sends no heartbeats (rule X4)."""
+    world.wait(12)
+    node = world.node(1)
+    idle_ranges = IdleRanges(node)
+
+    def find():
+        at = node.clock.earliest() - 1
+        return world.finish(world.hosts[0].incarnation.spawn(idle_ranges.find((TABLES, KEY_MAX), at, at)))
+
+    assert len(find()) == 3
+    world.isolate(1)
+    world.at(2, "INSERT INTO t VALUES (1), (11), (21)")
+    assert sum(replica.range_id > 1 for replica in node.store.leaders()) == 3
+    assert find() == []
+
+
 def test_slot_snapshot_has_exactly_the_rows_that_the_stream_lacks(world):
     world.at(1, "SELECT pg_drop_replication_slot('s')", "INSERT INTO t VALUES (1)")
     consumer = Consumer(world, 2)
@@ -157,6 +176,7 @@ def test_invalid_commands_fail_and_leave_the_connection_usable(world):
     for command, sqlstate in expected.items():
         with pytest.raises(ServerError, match=f"ERROR {sqlstate}"):
             consumer.query(command)
+    assert consumer.query("SHOW wal_segment_size") == ["16MB"]
     assert consumer.query("SELECT bool_or(active) FROM pg_replication_slots") == ["f"]
 
 

@@ -26,7 +26,7 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.sim.options import JOB, LATE_WRITE, SHARD, SQL_WORKLOADS, WORKLOADS, WorldOptions
+from txndb.sim.options import JOB, LATE_WRITE, SHARD, SQL_WORKLOADS, STREAM, WORKLOADS, WorldOptions
 from txndb.sim.overload import overloaded
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
@@ -74,6 +74,7 @@ class Canary(msgspec.Struct, frozen=True):
         """Return whether a run with these options can exercise the rule."""
         drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
         drawn.update(OVERLOAD if overloaded(options.seed) else ())
+        drawn.update([STREAM] if options.streams else ())
         return (
             (not self.faults or not drawn.isdisjoint(self.faults))
             and (not self.workloads or not {options.workload, *drawn}.isdisjoint(self.workloads))
@@ -140,6 +141,21 @@ CANARIES: Final = tuple(
         ("V2", "a columnar copy misses writes made while it is built", (), ("analytics",)),
         ("V3", "a read index does not wait for committing writers", (), ("analytics",)),
         ("V3-applied", "a follower's copy answers before it has applied the read index", (), ("analytics",)),
+        ("X2", "changes are read without waiting for committing writers", (), (STREAM,)),
+        ("X3", "the list of recent changes is trusted below its floor", (), (STREAM,)),
+        ("X4", "a range with commits in flight counts as idle", (), (STREAM,)),
+        ("X6", "a stream resumes in the middle of a microsecond", (), (STREAM,)),
+        ("X7", "the changes of a transaction share an LSN", (), (STREAM,)),
+        ("X8", "a keepalive passes commits that are not sent", (), (STREAM,)),
+        ("X9", "updates are sent as insertions", (), (STREAM,)),
+        ("X10", "a batch overwrites its own version of a published row", (), (STREAM,)),
+        ("X11", "a row that is inserted and deleted again is not sent", (), (STREAM,)),
+        ("X12", "updates are sent in key order", (), (STREAM,)),
+        ("X13", "a new shape of a table is not described", (), (STREAM,)),
+        ("X14", "a small rewrite is sent as insertions", (), (STREAM,)),
+        ("X15", "a slot's snapshot is later than its first position", (), (STREAM,)),
+        ("X16", "a slot does not hold back garbage collection", (), (STREAM,)),
+        ("X17", "a slot can have two readers", (), (STREAM,)),
         ("R1", "commits continue while a split is being proposed", SPLIT, (), False, ("C1",)),
         ("R3", "a commit's spans are not checked against its lock token", (), LOCKING, False, ("K1",)),
         ("R4", "after a split, the half without writes stays prepared", ("split_prepared",)),

@@ -109,6 +109,8 @@ SHARD_SHARE: Final = 0.12
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
+STREAM: Final = "stream"
+STREAM_SHARE: Final = 0.15
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
 """The operator actions that test COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`)."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
@@ -266,6 +268,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The memory of one statement and of one transaction, or 0 for the defaults."""
     reader_yield_ms: int = 0
     """The clients' value of `txndb.reader_yield_after`."""
+    streams: bool = False
+    """Whether a second bank runs beside the workload, and is rebuilt from a replication slot."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -340,6 +344,7 @@ def draw_options(
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
     options = _with_rare(options, used) if rare else options
+    options = _with_stream(options) if sql and DATABASE in allowed else options
     return _with_regions(options, used) if sql else options
 
 
@@ -380,6 +385,14 @@ def _with_jobs(options: WorldOptions) -> WorldOptions:
         options,
         database_kinds=options.database_kinds + (JOB,) * max(1, len(options.database_kinds)),
         database_every_us=min(options.database_every_us, 600_000),
+    )
+
+
+def _with_stream(options: WorldOptions) -> WorldOptions:
+    """Add a replication slot to some runs. Like a snapshot, it depends on clocks that keep their bound."""
+    is_possible = options.first_version >= Since.LOGICAL_REPLICATION and options.real_time_holds
+    return msgspec.structs.replace(
+        options, streams=is_possible and derive(options.seed, "options/stream").random() < STREAM_SHARE
     )
 
 

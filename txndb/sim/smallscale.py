@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from txndb.cluster.columnar import copies, copy
+from txndb.cluster.feed import walsender
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges.leaseholder import locking_reads
@@ -25,7 +26,9 @@ from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
 from txndb.sql.executor import foreign_keys
 from txndb.sql.executor.modify import modify_table
+from txndb.sql.replication import epochs, sorting
 from txndb.sql.session.advisory import table as advisory
+from txndb.storage import changes, recent_changes
 from txndb.txn import escalation, locking
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
@@ -43,6 +46,10 @@ SMALL: Final = (
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),
     Variant(concurrent_index, "STEP_ROWS", 2),
+    Variant(changes, "PAGE_CHANGES_MAX", 2),
+    Variant(recent_changes, "BYTES_MAX", 500),
+    Variant(sorting, "WINDOW_BYTES", 1_000),
+    Variant(epochs, "EPOCHS_MAX", 2),
     Variant(copy, "STEP_VERSIONS", 2),
     Variant(copy, "INSERT_BYTES", 1),
     Variant(copy, "PENDING_VERSIONS_MIN", 4),
@@ -63,6 +70,7 @@ PIECES: Final = (
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
+    Variant(walsender, "FLUSH_BYTES", 100),
     Variant(spilled, "MERGED_RUNS", 2),
     Variant(write_buffer, "SHORT_PAGE_KEYS", 2),
 )

@@ -31,6 +31,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, 
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
+from txndb.cluster.feed.walsender import start_replication
 from txndb.datum import Datum
 from txndb.errors import (
     PLAN_CHANGED,
@@ -62,7 +63,6 @@ from txndb.server.pg.startup import (
 )
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
-from txndb.server.pg.walsender import start_replication
 from txndb.sql.bridge import CannotWaitError, bridged
 from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows

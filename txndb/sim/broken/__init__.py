@@ -29,6 +29,7 @@ from txndb.sim.broken import (
     routes,
     sql,
     stores,
+    streams,
     txn,
     wires,
     yielding,
@@ -51,6 +52,7 @@ _PARTS: Final = (
     routes,
     placement,
     jobs,
+    streams,
 )
 BROKEN: Final[dict[str, list[Variant]]] = {}
 """Maps the id of a protocol rule, such as "K1", to the patches that switch that rule off."""

@@ -34,7 +34,8 @@ from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
-from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, WorldOptions
+from txndb.sim.operators.streams.consumer import StreamActor
+from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -67,6 +68,9 @@ class Operator:
             else Feed(hosts, options, trace, problem)
         )
         self._late = LateWrite(hosts, trace, problem) if LATE_WRITE in options.database_kinds else None
+        self._stream = (
+            StreamActor(hosts, derive(options.seed, STREAM), trace, problem) if options.streams else None
+        )
         self._hosts = hosts
         self._options = options
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
@@ -107,11 +111,15 @@ class Operator:
             await self._jobs.set_up()
         if self._late is not None:
             await self._late.set_up(client)
+        if self._stream is not None:
+            await self._stream.set_up(client)
 
     async def run(self) -> None:
         """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still
         running.
         """
+        for number, work in enumerate(self._stream.activities() if self._stream else ()):
+            self._busy[f"{STREAM} {number}"] = asyncio.get_running_loop().create_task(work)
         try:
             while True:
                 act = await self._schedule.next()
@@ -135,6 +143,8 @@ class Operator:
 
     async def check(self, client: Client) -> list[str]:
         """Return the problems with the results of the operator's actions, once the cluster is idle."""
+        if self._stream is not None:
+            await self._stream.check(client)
         await self._backups.check()
         await self._jobs.check()
         if self._feed is not None:

@@ -20,6 +20,7 @@ _TIME: Final = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, 
 _MEMORY: Final = {"B": 1 / 1024, "kB": 1, "MB": 2**10, "GB": 2**20, "TB": 2**30}
 _UNITS: Final[dict[str, dict[str, float]]] = {
     "": {},
+    "B": {unit: size * 1024 for unit, size in _MEMORY.items()},
     "ms": _TIME,
     "s": {unit: size / 1000 for unit, size in _TIME.items()},
     "kB": _MEMORY,

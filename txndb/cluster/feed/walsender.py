@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from txndb.errors import ProtocolError, SessionTimeoutError, TxndbError, UnavailableError, sql_error
 from txndb.ids import make_timestamp
@@ -27,8 +28,6 @@ from txndb.pgwire.replication import (
     XLogData,
     parse_consumer_message,
 )
-from txndb.server.pg.clienttext import transcoding_for
-from txndb.server.pg.stream import GoneError, PgStream
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.slots import STOPPING, Slot
 from txndb.sql.replication.claim import Claim
@@ -39,7 +38,7 @@ from txndb.sql.replication.positions import LSNS_PER_S, commit_lsn, current_lsn,
 from txndb.sql.replication.stream import Stream, Transaction
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sql.types.encodings import UTF8
+from txndb.sql.types.encodings import UTF8, find_encoding
 from txndb.sql.types.lsn import format_lsn
 from txndb.sqlstate import SqlState
 
@@ -51,7 +50,21 @@ FUTURE_START_MAX: Final = LSNS_PER_S
 """How far a start position may lie ahead of this node's clock, because another node may have reported it."""
 
 
-async def start_replication(connection: PgStream, session: Session, command: StartReplication) -> None:
+class Connection(Protocol):
+    """The consumer's connection. See `txndb.server.pg.stream.PgStream`."""
+
+    queue: deque[frontend.FrontendMessage | Malformed]
+    out: list[bytes]
+    writing_paused: bool
+    gone: bool
+
+    async def next(self) -> frontend.FrontendMessage | Malformed: ...
+    def flush(self) -> None: ...
+    async def drain(self) -> None: ...
+    def join_copy_data(self, *, is_on: bool) -> None: ...
+
+
+async def start_replication(connection: Connection, session: Session, command: StartReplication) -> None:
     """Stream until the consumer sends CopyDone."""
     services = session.services
     if command.start_lsn > current_lsn(services.kv) + FUTURE_START_MAX:
@@ -71,15 +84,16 @@ async def start_replication(connection: PgStream, session: Session, command: Sta
         await asyncio.gather(streaming, return_exceptions=True)
         raise
     connection.out.append(backend.COPY_DONE)
-    connection.complete("COPY 0")
+    connection.out.append(backend.command_complete("COPY 0"))
 
 
 async def _stream_slot(
-    connection: PgStream, session: Session, command: StartReplication, claim: Claim
+    connection: Connection, session: Session, command: StartReplication, claim: Claim
 ) -> None:
     try:
         slot = await claim.acquire()
-        context = PluginContext(session.env, transcoding_for(session.parameters["client_encoding"]) or UTF8)
+        encoding = find_encoding(session.parameters["client_encoding"])
+        context = PluginContext(session.env, encoding if encoding is not None and encoding.codec else UTF8)
         stream = Stream(session.services, context, slot, command.options, command.start_lsn)
         claim.use.sent_lsn = stream.position
         await stream.open()
@@ -96,7 +110,7 @@ def _fatal(error: TxndbError) -> SessionTimeoutError:
 class WalSender:
     """The state of one running stream."""
 
-    def __init__(self, connection: PgStream, session: Session, claim: Claim, stream: Stream) -> None:
+    def __init__(self, connection: Connection, session: Session, claim: Claim, stream: Stream) -> None:
         self._connection = connection
         self._session = session
         self._services = session.services
@@ -199,7 +213,8 @@ class WalSender:
         while not isinstance(message := await self._connection.next(), frontend.CopyDone):
             self._heard_s = asyncio.get_running_loop().time()
             if isinstance(message, frontend.Terminate):
-                raise GoneError
+                self._connection.queue.appendleft(message)
+                return
             if isinstance(message, Malformed):
                 raise _fatal(message.error)
             if not isinstance(message, frontend.CopyData):

@@ -1,0 +1,1 @@
+"""Rebuilds a bank from a replication slot under faults, and checks it after every transaction (rules X2 to X17)."""
