@@ -35,6 +35,7 @@ SUBJECTS = {
     "Enums": "enums",
     "JSON": "json",
     "Network addresses": "network",
+    "Log positions": "lsn",
     "Text search": "text_search",
     "Access privileges": "acl",
     "Aggregates": "aggregates statistics ordered_sets",
