@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from txndb.cluster.columnar import copies, copy
-from txndb.cluster.feed import walsender
+from txndb.cluster.feed import rounds, walsender
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges.leaseholder import locking_reads
@@ -71,11 +71,12 @@ PIECES: Final = (
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
     Variant(walsender, "FLUSH_BYTES", 100),
+    Variant(rounds, "ROUND_S", 0.03),
     Variant(spilled, "MERGED_RUNS", 2),
     Variant(write_buffer, "SHORT_PAGE_KEYS", 2),
 )
 """Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption. Write
-buffers are read in small pages, and their scratch files are merged often.
+buffers are read in small pages, and their scratch files are merged often. Replication streams advance in short steps.
 """
 ONE_IN: Final = 3
 """One in this many seeds runs with the lowered limits in `SMALL`."""

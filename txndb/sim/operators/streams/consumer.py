@@ -32,7 +32,7 @@ SILENCE_S: Final = 1.5
 CATCH_UP_S: Final = 120.0
 CUT_SHARE: Final = 0.02
 """The probability that the connection is cut after a message."""
-TAKEOVER_SHARE: Final = 0.15
+TAKEOVER_SHARE: Final = 0.1
 NEVER: Final = 2**64
 _START: Final = "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names 'bank')"
 _CURRENT_LSN: Final = "SELECT pg_current_wal_lsn()::text"
