@@ -5,9 +5,11 @@ from msgspec.structs import replace
 
 from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
 from txndb.cluster.feed import slot_monitor
 from txndb.cluster.sqlnode import SqlNode
+from txndb.sql.replication.sorting import SortedChanges
 from txndb.versions import Since
 
 PEEK = "SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)"
@@ -88,3 +90,30 @@ def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
 
 def test_slots_need_the_cluster_version():
     assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
+
+
+def test_merge_with_a_collected_range_of_another_database_does_not_invalidate_a_slot():
+    world = PlaceWorld(range_merge_after=1_000_000)
+    world.at(
+        1, "CREATE TABLE own (k int)", "CREATE DATABASE other", CREATE_SLOT, "INSERT INTO own VALUES (1)"
+    )
+    other = world.connect(1, "other")
+    world.execute(other, "CREATE TABLE busy (k int PRIMARY KEY)", "ALTER TABLE busy SPLIT AT VALUES (1), (9)")
+    world.execute(other, "INSERT INTO busy VALUES (5)")
+    world.wait(8)
+    world.execute(other, "ALTER TABLE busy UNSPLIT ALL")
+    world.wait(8)
+    assert world.at(1, PEEK) == [(3,)]
+
+
+def test_call_with_a_limit_reads_little_of_a_long_backlog(world, monkeypatch):
+    session = world.connect(1)
+    for batch in range(1, 41):
+        world.execute(session, f"INSERT INTO t SELECT {1000 * batch} + generate_series(1, 500)")
+    counts = []
+    receive = SortedChanges._receive
+    monkeypatch.setattr(
+        SortedChanges, "_receive", lambda self, page: (counts.append(len(page)), receive(self, page))
+    )
+    assert world.at(1, PEEK.replace("NULL)", "1)")) == [(3,)]
+    assert sum(counts) < 5000

@@ -121,6 +121,8 @@ class SqlNode:
 
     async def slot_protections(self) -> list[ProtectedTimestamp]:
         """Read the protected timestamps of the replication slots."""
+        if self._node.version_in_use < Since.LOGICAL_REPLICATION:
+            return []
         return await read_slot_protections(self._node, self.leases.current_catalog())
 
     async def _load_catalog(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:

@@ -281,6 +281,7 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
 
 
 CHECK_MESSAGES = (
+    ("] stream: ", "the consumer of a slot"),
     ("election safety", "Raft's election safety"),
     ("state machine safety", "Raft's state machine safety"),
     ("catalog leases, invariant", "invariant of the catalog leases"),

@@ -136,8 +136,7 @@ class GarbageCollector:
         """Read the protected timestamps, or return None if they cannot be read now."""
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
-                if self._node.version_in_use >= Since.LOGICAL_REPLICATION:
-                    self._slot_protections = await self._node.sql.slot_protections()
+                self._slot_protections = await self._node.sql.slot_protections()
                 return (
                     await read_protected_timestamps(self._node)
                     if self._node.version_in_use >= Since.BACKUPS

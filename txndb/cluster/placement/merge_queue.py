@@ -171,7 +171,7 @@ class MergeQueue:
             return False
         if left.bytes + right.bytes >= node.policy.zone_at(right_range.start).range_max_bytes // 2:
             return False
-        protected_timestamps = await read_protected_timestamps(node)
+        protected_timestamps = await read_protected_timestamps(node) + await node.sql.slot_protections()
         return all(
             protected.covers(left_range.start, left_range.end)
             == protected.covers(right_range.start, right_range.end)

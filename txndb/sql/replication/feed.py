@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
@@ -28,6 +29,8 @@ class Window:
     idle_spans: Sequence[IdleSpan] = ()
     awaited_ranges: list[RangeId] = field(default_factory=list)
     """The ranges that have not answered yet, the slowest first."""
+    wanted_bytes: int = sys.maxsize
+    """The window is shortened if it has more changes than this."""
 
 
 class ChangeFeed(Protocol):

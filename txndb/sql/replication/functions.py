@@ -6,6 +6,7 @@ consumed are not lost when the server retries the statement.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Final, TypeVar
@@ -33,6 +34,7 @@ from txndb.txn.api import Txn
 T = TypeVar("T")
 OPTION_ARGUMENTS_MAX: Final = 16
 ROW_OVERHEAD_BYTES: Final = 250
+WINDOW_BYTES_MIN: Final = 64 * 1024
 
 
 class SlotFunctions:
@@ -212,9 +214,13 @@ class _ChangeRows:
 
     async def read(self, stream: Stream, position: int, check_slot: Callable[[], Awaitable[None]]) -> None:
         end = end_of(done_us(position))
+        wanted_bytes = (
+            WINDOW_BYTES_MIN + ROW_OVERHEAD_BYTES * self._rows_max if self._rows_max else sys.maxsize
+        )
         while stream.resolved_ts < end and self._wants_more():
             await stream.open()
-            await stream.advance(Window(end), check_slot, self._add)
+            await stream.advance(Window(end, wanted_bytes=wanted_bytes), check_slot, self._add)
+            wanted_bytes *= 4
 
     async def _add(self, transaction: Transaction) -> bool:
         xid = xid_of(transaction.commit_us)

@@ -71,7 +71,8 @@ class SortedChanges:
         self._window = window
         self._lowest_ts: int = TIMESTAMP_MAX
         self._highest_ts = 0
-        self._bytes_max = WINDOW_BYTES
+        self._step_bytes = min(WINDOW_BYTES, window.wanted_bytes)
+        self._bytes_max = self._step_bytes
 
     def _epoch_of(self, commit_ts: int) -> Epoch:
         return self._epochs[bisect_right(self._starts, commit_ts)]
@@ -132,7 +133,7 @@ class SortedChanges:
         self._lowest_ts = min(self._lowest_ts, lowest_ts)
         self._highest_ts = min(window.end, max(self._highest_ts, highest_ts))
         if self._buffer.size_bytes > self._bytes_max:
-            self._bytes_max = self._buffer.size_bytes + WINDOW_BYTES
+            self._bytes_max = self._buffer.size_bytes + self._step_bytes
             middle = Timestamp((self._lowest_ts + self._highest_ts) // 2)
             window.end = min(window.end, end_of(physical_us(middle)))
 

@@ -21,6 +21,7 @@ from txndb.errors import SnapshotTooOldError, sql_error
 from txndb.ids import Timestamp, physical_us
 from txndb.memory import MemoryBudget
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.slots import Slot, invalid_slot
 from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import TableCodec, table_codec
@@ -46,6 +47,7 @@ class StreamServices(Protocol):
 
     kv: KV
     feed: ChangeFeed
+    leases: CatalogLeases
     budget: MemoryBudget
 
 
@@ -110,8 +112,11 @@ class Stream:
     async def open(self) -> list[Span]:
         """Prepare for `advance`, and return the spans that are wanted at the current position."""
         if self._epoch is None:
+            known = self._services.leases.current_catalog()
             try:
-                epoch = await epoch_at(self._services.kv, self.plugin, self.resolved_ts, None)
+                epoch = await epoch_at(
+                    self._services.kv, self.plugin, self.resolved_ts, known and known.tracking(None)
+                )
             except SnapshotTooOldError:
                 raise invalid_slot(self._slot_name, COLLECTED) from None
             await self._check_publications(epoch)
