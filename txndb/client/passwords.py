@@ -1,126 +1,51 @@
-"""Password authentication of the client: clear text, MD5 or SCRAM-SHA-256 (RFC 5802, RFC 7677)."""
+"""The driver's password authentication."""
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import secrets
-from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from txndb.client.errors import InterfaceError, NotSupportedError, OperationalError
+from txndb.errors import SqlError
+from txndb.pgwire.passwords import NONCE_BYTES, PasswordExchange
 from txndb.sqlstate import SqlState
 
-_OK: Final = 0
-_CLEAR: Final = 3
-_MD5: Final = 5
-_SASL: Final = 10
-_SASL_CONTINUE: Final = 11
-_SASL_FINAL: Final = 12
+ITERATIONS_MAX: Final = 2**31 - 1
+_ERROR_CLASSES: Final = {
+    SqlState.FEATURE_NOT_SUPPORTED: NotSupportedError,
+    SqlState.INVALID_PASSWORD: InterfaceError,
+}
 
 
-def _unbound() -> OperationalError:
-    return OperationalError(
-        "channel_binding=require, but the server does not ask for SCRAM over TLS",
-        sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
-    )
+@contextmanager
+def _raising_driver_errors() -> Iterator[None]:
+    try:
+        yield
+    except SqlError as error:
+        raise _ERROR_CLASSES.get(error.code, OperationalError)(error.message, sqlstate=error.code) from None
 
 
 class Login:
-    """The client's side of one password authentication exchange.
-
-    `end_point` is the TLS connection's tls-server-end-point data for SCRAM channel binding, and `binding` is the value
-    of the connection parameter `channel_binding`.
-    """
+    """A `PasswordExchange` that raises the driver's exceptions."""
 
     def __init__(
         self, user: str, password: str, end_point: bytes | None = None, binding: str = "prefer"
     ) -> None:
-        self._end_point = None if binding == "disable" else end_point
-        self._must_bind = binding == "require"
-        self._binding = b""
-        self._user = user
-        self._password = password
-        self._nonce = b64encode(secrets.token_bytes(18))
-        self._first = b"n=,r=" + self._nonce
-        self._confirmed = False
-        self._server_signature = b""
-        """The signature that the server must send to prove that it knows the password too."""
+        self._exchange = PasswordExchange(
+            user,
+            password,
+            end_point,
+            binding,
+            nonce=secrets.token_bytes(NONCE_BYTES),
+            iterations_max=ITERATIONS_MAX,
+        )
 
     def answer(self, code: int, data: bytes) -> bytes | None:
-        """Handle the server's Authentication message. Return the body of the reply, or None if no reply is due."""
-        if code == _SASL_FINAL:
-            self._confirmed = bool(self._server_signature) and hmac.compare_digest(
-                data, self._server_signature
-            )
-        if code in (_OK, _SASL_FINAL):
-            self.must_be_complete()
-            return None
-        if self._must_bind and code != _SASL and not (code == _SASL_CONTINUE and self._binding):
-            raise _unbound()
-        if code not in (_CLEAR, _MD5, _SASL, _SASL_CONTINUE):
-            raise NotSupportedError(
-                f"the server asks for authentication method {code}, which this driver does not support",
-                sqlstate=SqlState.FEATURE_NOT_SUPPORTED,
-            )
-        if not self._password:
-            raise InterfaceError(
-                "the server asks for a password and none was given", sqlstate=SqlState.INVALID_PASSWORD
-            )
-        if code == _CLEAR:
-            return self._password.encode() + b"\0"
-        if code == _MD5:
-            stored = hashlib.md5((self._password + self._user).encode()).hexdigest()
-            return f"md5{hashlib.md5(stored.encode() + data).hexdigest()}\0".encode()
-        if code == _SASL:
-            return self._begin(data.split(b"\0"))
-        try:
-            return self._proof(data)
-        except (ValueError, OverflowError):
-            raise OperationalError(
-                "the server's SCRAM challenge is malformed", sqlstate=SqlState.PROTOCOL_VIOLATION
-            ) from None
+        with _raising_driver_errors():
+            return self._exchange.answer(code, data)
 
     def must_be_complete(self) -> None:
-        """Raise `OperationalError` if SCRAM was started or channel binding is required, but the server has not proved
-        that it knows the password. Call this when the server accepts the login.
-        """
-        if self._binding and not self._confirmed:
-            raise OperationalError(
-                "SCRAM authentication failed: the server did not prove that it knows the password",
-                sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
-            )
-        if self._must_bind and not self._confirmed:
-            raise _unbound()
-
-    def _begin(self, offered: list[bytes]) -> bytes:
-        if self._end_point and b"SCRAM-SHA-256-PLUS" in offered:
-            mechanism = b"SCRAM-SHA-256-PLUS\0"
-            header = b"p=tls-server-end-point,,"
-            self._binding = header + self._end_point
-        elif self._must_bind:
-            raise _unbound()
-        else:
-            mechanism = b"SCRAM-SHA-256\0"
-            header = b"y,," if self._end_point else b"n,,"
-            self._binding = header
-        return mechanism + len(header + self._first).to_bytes(4) + header + self._first
-
-    def _proof(self, challenge: bytes) -> bytes:
-        nonce, salt, rounds = (part[2:] for part in challenge.split(b",")[:3])
-        if not nonce.startswith(self._nonce):
-            raise ValueError(nonce)
-        secret = self._password.encode()
-        if not secret.isascii():
-            from txndb.sql.catalog.acl.verifiers import saslprep
-
-            secret = saslprep(self._password).encode()
-        salted = hashlib.pbkdf2_hmac("sha256", secret, b64decode(salt), int(rounds))
-        final = b"c=%b,r=%b" % (b64encode(self._binding), nonce)
-        auth_message = b",".join((self._first, challenge, final))
-        key = hmac.digest(salted, b"Client Key", "sha256")
-        signature = hmac.digest(hashlib.sha256(key).digest(), auth_message, "sha256")
-        self._server_signature = b"v=" + b64encode(
-            hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), auth_message, "sha256")
-        )
-        return final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
+        with _raising_driver_errors():
+            self._exchange.must_be_complete()

@@ -6,7 +6,7 @@ reaches the outside only through an `Environment`, so one seed replays one run.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from txndb.clock import TimeSource
@@ -77,6 +77,21 @@ class Transport(Protocol):
         """Stream a snapshot to a peer with flow control; returns its answer; raises `UnavailableError`."""
 
 
+class OutgoingSocket(Protocol):
+    """A TCP connection from a node to another database server. Failures raise `OSError`."""
+
+    async def receive(self) -> bytes:
+        """Wait for a bounded amount of data. The result is empty at the end of the stream."""
+
+    def send(self, data: bytes) -> None:
+        """Queue a short message. A failure shows in `receive`."""
+
+    async def start_tls(self, host: str, parameters: Mapping[str, str]) -> bytes | None:
+        """Encrypt the connection according to libpq's `ssl…` parameters, and return its data for channel binding."""
+
+    def close(self) -> None: ...
+
+
 class IoExecutor(Protocol):
     """One worker that runs blocking calls in order, off the event loop."""
 
@@ -114,6 +129,9 @@ class Environment(Protocol):
 
     async def open_location(self, address: str, limits: NodeLimits) -> Location:
         """Open a directory or a bucket for backups."""
+
+    async def connect(self, host: str, port: int) -> OutgoingSocket:
+        """Connect to a subscription's publisher. Raises `OSError`."""
 
     def event(self, message: str) -> None:
         """Write one line to the node's log."""

@@ -77,3 +77,5 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """The factory of replicas. The simulator substitutes instrumented ones."""
     policy: Policy = Policy()
     """The placement settings that apply until an operator changes them."""
+    publishers: tuple[tuple[str, int], ...] | None = None
+    """The hosts and ports to which subscriptions may connect. None allows all."""

@@ -15,6 +15,7 @@ from txndb.cluster.feed.slot_monitor import SlotMonitor
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
+from txndb.cluster.outgoing import OutgoingConnection, open_connection
 from txndb.cluster.placement.control import Control
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import InternalTables
@@ -48,6 +49,8 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_session
 from txndb.sql.statistics.sizes import RangeSize
+from txndb.sql.subscriptions.conninfo import Conninfo
+from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
@@ -97,7 +100,7 @@ class SqlNode:
             node, placement.store_pool, self.columnar, self.services.sessions
         ).tables():
             self.services.virtual.register(table)
-        for table in job_tables(node, time.wall_us):
+        for table in (*job_tables(node, time.wall_us), *subscription_tables(node, virtual)):
             self.services.virtual.register(table)
         self.contention = ClusterContention(node, self.services.statements)
         self.services.virtual.register(self.contention.table())
@@ -185,6 +188,10 @@ class SqlNode:
     async def open_location(self, address: str) -> Location:
         """Open a backup location."""
         return await self._node.env.open_location(address, self._node.limits)
+
+    async def connect(self, conninfo: Conninfo) -> OutgoingConnection:
+        """Log in to a subscription's publisher."""
+        return await open_connection(self._node.env, self._node.options, conninfo)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         """Start or stop recording trace spans on all nodes."""

@@ -484,6 +484,10 @@ class BackendParser:
     def __init__(self) -> None:
         self._framer: Framer[BackendMessage] = Framer(_DECODERS, _LENGTH_LIMITS)
 
+    def limit_messages(self, message_bytes: int) -> None:
+        """From now on, drop each longer message as it arrives, and return a non-fatal `Malformed` in its place."""
+        self._framer.trust_peer(dict.fromkeys(_DECODERS, message_bytes))
+
     def feed(self, data: bytes) -> list[BackendMessage | Malformed]:
         """Add received bytes, and return the messages that are now complete, in order. Invalid input is returned as
         `Malformed` and never raises.

@@ -137,6 +137,11 @@ def require_node_platform() -> None:
     metavar="N|auto",
     help="Run this many node processes, to use several cores.",
 )
+@click.option(
+    "--publishers",
+    metavar="HOST:PORT,…|none",
+    help="The only servers to which subscriptions may connect.  [default: any]",
+)
 @click.option("--stop-with-stdin", is_flag=True, help="Stop when standard input ends.")
 @click.option(
     "--hold-version",
@@ -155,6 +160,7 @@ def start(
     memory: str | None,
     cache: str | None,
     processes: str,
+    publishers: str | None,
     **as_given: Any,
 ) -> None:
     """Run a node. The first one, started without --join, creates a new cluster."""
@@ -186,6 +192,7 @@ def start(
             settings=configs.parse_settings(settings),
             memory_bytes=configs.parse_size("--memory", memory) if memory is not None else None,
             cache_bytes=configs.parse_size("--cache", cache) if cache is not None else None,
+            publishers=configs.parse_publishers(publishers) if publishers is not None else None,
             **as_given,
         )
     except TxndbError as e:

@@ -79,6 +79,8 @@ class ServerConfig:
     """
     memory_bytes: int | None = None
     """The node's memory budget. None derives it from the machine's memory or the container's limit."""
+    publishers: tuple[tuple[str, int], ...] | None = None
+    """The hosts and ports to which subscriptions may connect. None allows all."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".
@@ -219,6 +221,16 @@ def parse_settings(texts: Sequence[str]) -> dict[str, str]:
         except SqlError as e:
             raise ConfigError(f"--set {text}: {e.message}") from None
     return found
+
+
+def parse_publishers(text: str) -> tuple[tuple[str, int], ...]:
+    """Parse the value of `--publishers`."""
+    try:
+        return (
+            () if text == "none" else tuple(parse_address(part.strip().lower()) for part in text.split(","))
+        )
+    except ProtocolError as error:
+        raise ConfigError(f"--publishers: {error.message}") from None
 
 
 def parse_join(text: str) -> tuple[str, ...]:

@@ -31,6 +31,7 @@ from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import FileScratch
 from txndb.server.logs import one_line
+from txndb.server.outgoing import TcpSocket
 from txndb.server.resources import plan_memory
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
@@ -165,6 +166,9 @@ class RealEnvironment:
 
     async def open_location(self, address: str, limits: NodeLimits) -> Location:
         return await asyncio.to_thread(open_location, address, limits)
+
+    async def connect(self, host: str, port: int) -> TcpSocket:
+        return await TcpSocket.open(host, port)
 
     def event(self, message: str) -> None:
         self._event(message)

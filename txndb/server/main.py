@@ -277,6 +277,7 @@ class NodeProcess:
             limits=self._limits,
             memory=environment.memory,
             settings=dict(config.settings),
+            publishers=config.publishers,
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
         node = await Node.open(environment, options)

@@ -24,6 +24,7 @@ from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
 from txndb.sql.commands.job_runner import LocationDetails, attending, has_jobs, run_claimed
 from txndb.sql.commands.restore_job import RestoreDetails, resume_restore
 from txndb.sql.commands.schedules import start_scheduled_job
+from txndb.sql.commands.subscriptions.worker import Worker
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     ACTIVE_JOBS,
@@ -37,14 +38,14 @@ from txndb.sql.jobs.records import (
 from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.startup import open_job_session
+from txndb.sql.startup import open_job_session, open_maintenance_session
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
 """How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then
 adopt it.
 """
 ADOPTED_MAX: Final = 8
-"""The most jobs that a node runs besides those of its clients' sessions."""
+"""The most jobs that a node runs besides subscriptions and the jobs of its clients' sessions."""
 
 
 class JobAdopter:
@@ -57,6 +58,7 @@ class JobAdopter:
         self._busy_poll_us = services.kv.limits.job_claim_us // 5
         self._idle_poll_us = services.kv.limits.job_claim_us * 3
         self._is_polling = False
+        self._subscription_count = 0
         self._tasks: dict[int, asyncio.Task[None]] = {}
         """The jobs and schedules that this node is running or trying to start, by id."""
         self._unreachable: dict[int, int] = {}
@@ -112,7 +114,11 @@ class JobAdopter:
             self._poll_within(self._busy_poll_us)
         if record.id in jobs.claims or self._unreachable.get(record.id, 0) > self._monotonic_us():
             return
-        if jobs.is_adoptable(record) and len(self._tasks) < ADOPTED_MAX:
+        if not jobs.is_adoptable(record):
+            return
+        if record.type is JobType.SUBSCRIPTION:
+            self._start(record.id, partial(self._adopt_subscription, record))
+        elif len(self._tasks) - self._subscription_count < ADOPTED_MAX:
             self._start(record.id, partial(self._adopt, record))
 
     def _start(self, number: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -151,6 +157,21 @@ class JobAdopter:
             self._unreachable[record.id] = self._monotonic_us() + self._idle_poll_us
             return False
         return True
+
+    async def _adopt_subscription(self, record: JobRecord) -> None:
+        services = self._services
+        session = await open_maintenance_session(
+            services, f"job {record.id}", database_id=record.owner.database_id
+        )
+        session.backend_status.query = record.description
+        self._subscription_count += 1
+        try:
+            if (claim := await services.jobs.adopt(record.id)) is not None:
+                services.statements.log(f"adopted job {claim.id}, starting run {claim.run}")
+                await Worker(session, claim).run()
+        finally:
+            self._subscription_count -= 1
+            await session.close()
 
     async def _adopt(self, record: JobRecord) -> None:
         services = self._services

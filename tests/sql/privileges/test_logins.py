@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from tests.support.sql.harness import Database, error_of, run_async
-from txndb.sql.catalog.acl.verifiers import Verifier, saslprep
+from txndb.saslprep import saslprep
+from txndb.sql.catalog.acl.verifiers import Verifier
 from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.logins import find_login
 

@@ -48,6 +48,7 @@ from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
+from txndb.sim.machine.sockets import Endpoint, SimSocket, Sockets
 from txndb.versions import BINARY_VERSION
 
 CLONE_MACHINE: Final = 100
@@ -168,6 +169,7 @@ class Machinery(msgspec.Struct, frozen=True):
     """If set, the checker that observes every leaseholder's responses and verifies the guarantees that they give."""
     moments: Moments = msgspec.field(default_factory=Moments)
     buckets: dict[str, Bucket] = msgspec.field(default_factory=dict)
+    sockets: Sockets = msgspec.field(default_factory=Sockets)
     added: list[int] = msgspec.field(default_factory=list)
     """Machines that were added during the run."""
 
@@ -229,6 +231,10 @@ class SimEnvironment:
     async def open_location(self, address: str, limits: NodeLimits) -> Bucket:
         name = f"n{self.host.machine}:{address}" if address.startswith("/local/") else address
         return self.host.shared.buckets.setdefault(name, Bucket(address))
+
+    async def connect(self, host: str, port: int) -> SimSocket:
+        shared = self.host.shared
+        return shared.sockets.connect(shared.network, Endpoint(self.host.machine, self.incarnation), host)
 
     def open_worker(self, name: str) -> IoExecutor:
         return SimIo(self.incarnation, Random(self.rand.randrange(1 << 32)), WORKER_TIMES)

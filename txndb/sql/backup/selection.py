@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
+    SubscriptionDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
@@ -87,7 +88,7 @@ class Selection:
                 if (restored := self._source.extension(database.id, one.name)) is not None:
                     self.standing[restored.id] = one.id
         self.made[database.id] = replace(database, name=name)
-        self.made |= {one.id: one for one in self._source.contents(database.id)}
+        self.made |= {one.id: _as_restored(one) for one in self._source.contents(database.id)}
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """Add tables, which all belong to one database."""
@@ -195,6 +196,13 @@ class Selection:
             ):
                 hint = "Drop it first, or restore into another database: WITH into_db = '…'."
                 raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists', hint=hint)
+
+
+def _as_restored(descriptor: Descriptor) -> Descriptor:
+    """Detach a subscription from its slot, which the restored copy must neither consume nor drop (rule X28)."""
+    if isinstance(descriptor, SubscriptionDesc):
+        return replace(descriptor, is_enabled=False, slot_name="", skip_lsn=0, job_number=0)
+    return descriptor
 
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:

@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
+    SubscriptionDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
@@ -243,7 +244,14 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield from (Edge(whole, Address(callee)) for callee in callees if callee)
         case PublicationDesc():
             yield from _of_publication(found)
-        case DatabaseDesc() | SchemaDesc() | RoleDesc() | ExtensionDesc() | CollationDesc():
+        case (
+            DatabaseDesc()
+            | SchemaDesc()
+            | RoleDesc()
+            | ExtensionDesc()
+            | CollationDesc()
+            | SubscriptionDesc()
+        ):
             pass
         case _:
             assert_never(found)

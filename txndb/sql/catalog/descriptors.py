@@ -677,6 +677,27 @@ class PublicationDesc(_InSchema, frozen=True, dict=True, tag="publication"):
         return any(member.schema_id == schema_id for member in self.schemas)
 
 
+class SubscriptionDesc(_InSchema, frozen=True, tag="subscription"):
+    """A subscription's definition. Its job holds its passwords, tables and position (`subscriptions.state`)."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("subscription", "pg_subscription")
+
+    connection: str
+    publications: tuple[str, ...]
+    slot_name: str = ""
+    is_enabled: bool = False
+    disable_on_error: bool = False
+    skip_lsn: int = 0
+    job_number: int = 0
+    """The id of its job. It is 0 in a restored subscription, until that is altered."""
+    revision: int = 0
+    """The number of changes that have restarted or stopped its job."""
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to a subscription, so this is empty."""
+
+
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """A parameter's default in new sessions of a database or role. `role_id` limits a database setting to one role."""
 
@@ -900,6 +921,7 @@ SchemaObject = (
     | ExtensionDesc
     | CollationDesc
     | PublicationDesc
+    | SubscriptionDesc
 )
 Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc
 

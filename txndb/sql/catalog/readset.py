@@ -24,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     PublicationDesc,
     RoleDesc,
     SchemaDesc,
+    SubscriptionDesc,
     TableDesc,
     TypeDesc,
 )
@@ -33,6 +34,8 @@ from txndb.sql.types.core import ROW_TYPES, type_owner
 LookupKey = int | str | tuple[int, int, str]
 """An id; the database, schema and name of a relation, index or type; or a string from one of the functions below."""
 
+SUBSCRIPTIONS: Final = "*subscriptions"
+"""The look-up key for listing the subscriptions of all databases."""
 SHARED_OBJECTS: Final = "*"
 """The look-up key for listing all databases, schemas or roles."""
 
@@ -75,6 +78,10 @@ def extension_named(database_id: int, name: str) -> str:
 
 def collation_named(database_id: int, schema_id: int, name: str) -> str:
     return named(f"collation {database_id} {schema_id}", name)
+
+
+def subscription_named(database_id: int, name: str) -> str:
+    return named(f"subscription {database_id}", name)
 
 
 def publication_named(database_id: int, name: str) -> str:
@@ -158,6 +165,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, extension_named(found.database_id, found.name)]
         case CollationDesc():
             return [found.id, collation_named(found.database_id, found.schema_id, found.name)]
+        case SubscriptionDesc():
+            return [found.id, subscription_named(found.database_id, found.name), SUBSCRIPTIONS]
         case PublicationDesc():
             return [found.id, *_publication_keys(found)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]

@@ -34,6 +34,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SchemaObject,
     SequenceDesc,
+    SubscriptionDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
@@ -41,6 +42,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.persistent import PersistentMap
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
+    SUBSCRIPTIONS,
     LookupKey,
     attributes_of,
     collation_named,
@@ -60,6 +62,7 @@ from txndb.sql.catalog.readset import (
     role_attributes,
     schema_named,
     statistics_named,
+    subscription_named,
 )
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.types.collations import Collation
@@ -277,6 +280,13 @@ class Catalog:
 
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]
+
+    def subscription(self, database_id: int, name: str) -> SubscriptionDesc | None:
+        return next(iter(self._find(subscription_named(database_id, name))), None)
+
+    def subscriptions(self) -> list[SubscriptionDesc]:
+        """Return the subscriptions of all databases."""
+        return list(self._find(SUBSCRIPTIONS))
 
     def publication(self, database_id: int, name: str) -> PublicationDesc | None:
         return next(iter(self._find(publication_named(database_id, name))), None)

@@ -29,6 +29,7 @@ from txndb.sql.commands.prepare import (
 )
 from txndb.sql.commands.settings import alter_settings, reset_setting, set_setting, show_setting
 from txndb.sql.commands.show import objects_columns, ranges_columns, show_objects, show_ranges
+from txndb.sql.commands.subscriptions import statements as subscriptions
 from txndb.sql.commands.transactions import (
     begin,
     commit,
@@ -44,6 +45,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
+from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.audit import audit_line
@@ -173,6 +175,9 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     BackupStatement: backup.run,
+    CreateSubscription: subscriptions.create_subscription,
+    AlterSubscription: subscriptions.alter_subscription,
+    DropSubscription: subscriptions.drop_subscription,
     ShowJobs: jobs.show_jobs,
     ControlJob: jobs.control_job,
     CreateSchedule: schedules.create_schedule,

@@ -95,6 +95,9 @@ async def control_job(
     require_writable(session, tag)
     job = await _find_job(session, node.job_id)
     may = await _checker(session, None)
+    if job.type is JobType.SUBSCRIPTION:
+        hint = "Use ALTER SUBSCRIPTION or DROP SUBSCRIPTION."
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"job {job.id} belongs to a subscription", hint=hint)
     if job.type is not JobType.SCHEMA_CHANGE:
         may.must_be_superuser("control a backup or a restore")
     if not may.acts_for(job.owner.role_id):

@@ -22,6 +22,7 @@ from txndb.sql.ddl.lookup import find_table, maybe_table
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.sequences import renew_sequence
+from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
@@ -41,6 +42,7 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
         raise sql_error(SqlState.OBJECT_IN_USE, "cannot drop the currently open database")
     if found.name in ("defaultdb", "postgres"):
         raise sql_error(SqlState.OBJECT_IN_USE, f'database "{found.name}" cannot be dropped')
+    refuse_dropping_subscriptions(c.catalog.tracking(None).dependents(found.id))
     if node.force:
         await _terminate_sessions(c, found.id)
     for slot in await read_slots(c.txn.unlocked_view()):
@@ -176,15 +178,20 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
 
 
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:
-    """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
+    """Run TRUNCATE."""
     for table in truncated_tables(c, node):
-        c.discard(table, *table.all_indexes)
-        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
-            record_replacement(c.txn, table, Truncation(node.cascade, node.restart_identity))
-        c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
-        if node.restart_identity:
-            await _restart_identity(c, table)
+        await truncate_table(c, table, Truncation(node.cascade, node.restart_identity))
     return "TRUNCATE TABLE"
+
+
+async def truncate_table(c: DdlContext, table: TableDesc, options: Truncation) -> None:
+    """Give every index of a table a new id, which turns its old data into garbage."""
+    c.discard(table, *table.all_indexes)
+    if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
+        record_replacement(c.txn, table, options)
+    c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
+    if options.restart_identity:
+        await _restart_identity(c, table)
 
 
 def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) -> list[TableDesc]:

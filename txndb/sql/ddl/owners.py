@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
+    SubscriptionDesc,
     TableDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
@@ -42,6 +43,8 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
         may.must_have(c.database, CREATE)
     elif isinstance(found, PublicationDesc):
         _check_publication_owner(c, found, new_owner)
+    elif isinstance(found, SubscriptionDesc):
+        may.of(new_owner.id).must_be_superuser("own a subscription")
     elif not isinstance(found, DatabaseDesc):
         must_create_in(c, found.schema_id, new_owner.id)
     elif not may.has_attribute("createdb"):

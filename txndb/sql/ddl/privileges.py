@@ -48,6 +48,8 @@ def _no_relation(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Owned | Non
             return user_collation(c.statement(), name)
         case ObjectKind.PUBLICATION:
             return c.catalog.publication(here, name.name)
+        case ObjectKind.SUBSCRIPTION:
+            return c.catalog.subscription(here, name.name)
     return maybe_type(c, name)
 
 
@@ -63,6 +65,7 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
         ObjectKind.DOMAIN,
         ObjectKind.COLLATION,
         ObjectKind.PUBLICATION,
+        ObjectKind.SUBSCRIPTION,
     ):
         found = _no_relation(c, kind, name)
         if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):

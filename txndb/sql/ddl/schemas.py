@@ -25,6 +25,7 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
 from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -86,6 +87,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         ObjectKind.EXTENSION: move_extension,
         ObjectKind.COLLATION: rename_collation,
         ObjectKind.PUBLICATION: rename_publication,
+        ObjectKind.SUBSCRIPTION: rename_subscription,
         ObjectKind.TYPE: _rename_type,
         ObjectKind.DOMAIN: _rename_type,
     }
@@ -152,6 +154,8 @@ def find_owned(c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bo
         return c.find_schema(name.name)
     if kind == ObjectKind.COLLATION:
         return own_collation(c, name)
+    if kind == ObjectKind.SUBSCRIPTION:
+        return find_subscription(c, name.name)
     if kind == ObjectKind.PUBLICATION:
         return own_publication(c, name.name)
     if kind in (ObjectKind.TYPE, ObjectKind.DOMAIN):

@@ -24,6 +24,7 @@ from txndb.sql.jobs.records import (
     FIRST_CHECKPOINT_SLOT,
     JobError,
     JobRecord,
+    JobType,
     Status,
     end_job,
     put_job,
@@ -40,7 +41,10 @@ T = TypeVar("T")
 RENEWALS_PER_CLAIM: Final = 5
 RETRY_DELAY_MAX_US: Final = 60_000_000
 RUNS_MAX: Final = 100
-"""A job fails after this many runs, because it may itself be crashing the nodes that run it."""
+"""A job fails after this many runs, because it may itself be crashing the nodes that run it.
+
+A subscription is exempt, because it never ends.
+"""
 _ADOPTION_WAIT_US: Final = 1_000_000
 
 
@@ -112,7 +116,7 @@ class JobRegistry:
             if record is None or not self.is_adoptable(record):
                 return None
             claim: Claim | None = None
-            if record.run < RUNS_MAX:
+            if record.run < RUNS_MAX or record.type is JobType.SUBSCRIPTION:
                 claim = self.claim(record)
                 put_job(txn, record)
             else:
@@ -127,6 +131,12 @@ class JobRegistry:
             return claim
 
         return await run(self.kv, take)
+
+    def restart(self, job_id: int) -> None:
+        """Stop this node's run of a job whose claim was revoked, and look for jobs to take over."""
+        if (claim := self.claims.get(job_id)) is not None:
+            claim.interrupt()
+        self.poll_soon()
 
     async def read_details(self, job_id: int, kind: type[T]) -> T:
         """Read a job's parameters. Raise `ClaimLostError` if the job has ended."""

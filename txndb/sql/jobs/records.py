@@ -60,6 +60,7 @@ class JobType(enum.StrEnum):
     BACKUP = "BACKUP"
     RESTORE = "RESTORE"
     SCHEMA_CHANGE = "SCHEMA CHANGE"
+    SUBSCRIPTION = "SUBSCRIPTION"
 
 
 class Status(enum.StrEnum):
@@ -239,6 +240,15 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
     put_job(txn, record)
 
 
+def revoke_claim(txn: Txn, record: JobRecord, status: Status, now_us: int) -> None:
+    """End the current run of a job whose record the transaction has locked, and leave it paused or free to adopt."""
+    record.status = status
+    record.modified_us = now_us
+    record.running_status = ""
+    record.node = record.expires_us = 0
+    put_job(txn, record)
+
+
 async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: str) -> JobRecord | None:
     """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
 
@@ -253,11 +263,7 @@ async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: s
         if status is Status.CANCELED:
             await end_job(txn, record, status, now_us, JobError(SqlState.QUERY_CANCELED, reason))
         else:
-            record.status = status
-            record.modified_us = now_us
-            record.running_status = ""
-            record.node = record.expires_us = 0
-            put_job(txn, record)
+            revoke_claim(txn, record, status, now_us)
         await txn.commit()
         return record
 

@@ -81,7 +81,7 @@ class Rewritten(msgspec.Struct, frozen=True):
 def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
     """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
     missing, unless the plan is not meant to be run."""
-    bind_context.required_privileges.with_policies = to_run
+    bind_context.required_privileges.with_policies &= to_run
     if bind_context.variables is not None:
         node = bind_context.variables.prepared(bind_context, node)
     body = node.body if isinstance(node, ast.Query) else None

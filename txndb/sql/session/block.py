@@ -23,7 +23,7 @@ from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.buckets import new_bucket_starts
 from txndb.sql.catalog.compat import with_older_spellings
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
@@ -599,7 +599,16 @@ class Block:
             self.services.statements.log(line)
         self.apply_notifies()
         if self.own_ddl:
+            self._restart_subscriptions()
             await self._split_buckets()
+
+    def _restart_subscriptions(self) -> None:
+        """Make the jobs of changed subscriptions react now, instead of at the next poll."""
+        assert self.base is not None and self.catalog is not None
+        for before, after in self.catalog.changes_since(self.base):
+            revision = before.revision if isinstance(before, SubscriptionDesc) else 0
+            if isinstance(after, SubscriptionDesc) and after.revision != revision:
+                self.services.jobs.restart(after.job_number)
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""

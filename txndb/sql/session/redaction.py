@@ -22,6 +22,10 @@ _BACKUP_SECRET: Final = re.compile(
 _BACKUP_STATEMENT: Final = re.compile(
     r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
+_SUBSCRIPTION_STATEMENT: Final = re.compile(r"\b(?:create|alter)[ ?]+subscription\b", re.IGNORECASE)
+_MISQUOTED_CONNECTION: Final = re.compile(
+    r"(\bconnection\b)(?! ?\? ?(?:publication\b|;?\Z)).+", re.IGNORECASE
+)
 _PLAIN_QUERY: Final = re.compile(
     r'(?=select|insert|update|delete)(?>[\s(),.*=<>+:]++|(?!create\b|alter\b)[a-z_]\w*+|"\w++"|\$[0-9]++)*+;?',
     re.IGNORECASE | re.ASCII,
@@ -65,6 +69,8 @@ def for_log(text: str) -> str:
         line = _MISQUOTED.sub(r"\1 ?", line)
     if is_backup_statement:
         line = _BACKUP_SECRET.sub(r"\1 ?", line)
+    if _SUBSCRIPTION_STATEMENT.search(line):
+        line = _MISQUOTED_CONNECTION.sub(r"\1 ?", line)
     return _printable(line)
 
 
@@ -80,8 +86,10 @@ def fingerprint(text: str) -> str:
         masked = text
     else:
         logged = for_log(text)
-        if _ROLE_STATEMENT.search(logged) or (
-            _BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged)
+        if (
+            _ROLE_STATEMENT.search(logged)
+            or _SUBSCRIPTION_STATEMENT.search(logged)
+            or (_BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged))
         ):
             return logged
         masked = "".join(map(_fingerprint_piece, find_pieces(_PIECE, text)))

@@ -34,6 +34,8 @@ from txndb.sql.session.registry import Sessions, session_functions
 from txndb.sql.session.statement_stats import Statements
 from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
+from txndb.sql.subscriptions.connection import Connection
+from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
 from txndb.versions import RELEASE
@@ -80,6 +82,9 @@ class Admin(Protocol):
 
     async def open_location(self, address: str) -> Location:
         """Open a backup location."""
+
+    async def connect(self, conninfo: Conninfo) -> Connection:
+        """Log in to a subscription's publisher."""
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         """Start or stop tracing a statement on all nodes. Stopping returns the recorded spans."""

@@ -47,6 +47,7 @@ from txndb.sql.system import (
     sizes,
     statements,
     statistics,
+    subscriptions,
     table_statistics,
     transactions,
     triggers,
@@ -69,6 +70,7 @@ _MODULES: Final = (
     partitions,
     publications,
     roles,
+    subscriptions,
     views,
 )
 _WAITING: Final = (statements, table_statistics)
@@ -84,7 +86,7 @@ _MAKERS: Final[dict[str, Maker]] = {
 They are found by naming convention: `pg_x` produces pg_catalog.pg_x, and `info_x` produces information_schema.x.
 """
 _OF_SESSION: Final = words(
-    "pg_cursors pg_sequences pg_settings pg_timezone_abbrevs pg_timezone_names pg_prepared_statements"
+    "pg_cursors pg_sequences pg_settings pg_subscription pg_timezone_abbrevs pg_timezone_names pg_prepared_statements"
 )
 """The relations, besides those about activity and statistics, whose rows can change while the catalog does not."""
 

@@ -246,6 +246,7 @@ _CATALOGS: Final = {
             ("pg_language", "language", "lanname"),
             ("pg_extension", "extension", "extname"),
             ("pg_publication", "publication", "pubname"),
+            ("pg_subscription", "subscription", "subname"),
             ("pg_am", "access method", "amname"),
         )
     },

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from operator import add
 
 from txndb.datum import Datum
 from txndb.errors import (
@@ -22,29 +21,24 @@ from txndb.errors import (
 )
 from txndb.sql.binder.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
-from txndb.sql.catalog.descriptors import ViewDesc, column_type, is_rowid
-from txndb.sql.catalog.virtual import session_of
+from txndb.sql.catalog.descriptors import ViewDesc, column_type
 from txndb.sql.commands.copy.binary import BinaryReader
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
+from txndb.sql.commands.copy.insertion import insert_statement, stored_rows
 from txndb.sql.commands.copy.layout import copied_columns, layout_of
 from txndb.sql.commands.copy.rows import RowBuffer, RowReader
 from txndb.sql.ddl.lookup import find_table, schema_id_of
-from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
-from txndb.sql.plan.physical import ConstantRows, InsertPlan
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.timeouts import Bound
-from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 
 BATCH_ROWS = 1000
@@ -81,16 +75,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             else find_table(catalog, info, node.table)
         )
         names = copied_columns(table, node)
-        row = tuple(ast.Param(index=i) for i in range(1, len(names) + 1))
-        insert = ast.Insert(
-            table=node.table,
-            alias=None,
-            columns=names,
-            column_positions=(0,) * len(names),
-            overriding="SYSTEM",
-            source=ast.Query(body=ast.Values(rows=(row,))),
-            pos=node.pos,
-        )
+        insert = insert_statement(node.table, names, node.pos)
         key = f"COPY {node.table} ({', '.join(names)})"
         _, found = await session.planner.planned(Source(key, node=insert), used)
         if info.acl_checker(catalog).is_under_policies(table):
@@ -138,7 +123,7 @@ class CopyFrom:
         self.binary = batch.binary
         assert isinstance(found.operator, ModifyTable)
         self.insert = found.operator
-        self.stored = _stored_rows(found)
+        self.stored = stored_rows(found)
         table = found.operator.target.table
         self.found = found
         self.checks_at_end = (
@@ -268,37 +253,3 @@ class CopyFrom:
                 return RetryError("the transaction of COPY was aborted by a conflict", detail=error.message)
             return found
         return await self.session.transactions.failed(error)
-
-
-def _stored_rows(found: Executable) -> Batch:
-    """Return a function that turns parsed COPY rows into stored rows, with defaults for the omitted columns.
-
-    The plan is an INSERT of one row of parameters. Each parameter becomes a column of the parsed rows, whose values
-    already have the table's types.
-    """
-    plan = found.plan.root
-    assert isinstance(plan, InsertPlan) and isinstance(plan.source, ConstantRows)
-    count = len(found.param_types)
-    cells: list[Expr] = []
-    for cell in plan.source.exprs[0]:
-        inner = cell
-        while isinstance(inner, Call) and inner.cast:
-            inner = inner.args[0]
-        plain = Col(inner.type, inner.index) if isinstance(inner, Param) else None
-        cells.append(
-            plain or transform(cell, lambda e: Col(e.type, e.index) if isinstance(e, Param) else None)
-        )
-    gen = Codegen({at: at for at in range(count + 1)}, 0)
-    rowid = next(filter(is_rowid, plan.table.columns), None)
-    if rowid is None:
-        return batch_project(gen, cells)
-    cells[rowid.position] = Col(column_type(rowid), count)
-    project = batch_project(gen, cells)
-    floor = rowid.min_rowid
-
-    def with_rowids(rows: Sequence[tuple[Datum, ...]], params: Sequence[Datum], context: EvalContext) -> Rows:
-        """Allocate the hidden row ids of a whole batch, append them as a column, and build the stored rows."""
-        rowids = session_of(context).sequences.next_rowids(len(rows), floor)
-        return project(list(map(add, rows, zip(rowids))), params, context)
-
-    return with_rowids

@@ -24,6 +24,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.parse.ast.acl import ChangeOwned
 from txndb.sqlstate import SqlState
 
@@ -69,6 +70,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
         for found in own:
             hand_over(c, found, new_owner)
         return "REASSIGN OWNED"
+    refuse_dropping_subscriptions(own)
     store_acls(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
     await drop_objects(
         c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade

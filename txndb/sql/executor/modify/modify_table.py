@@ -11,14 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
 
-from txndb.errors import SqlError
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
-from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.modify.state import ModifyState
 from txndb.sql.executor.modify.statement import CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows, rebatched
@@ -120,7 +118,9 @@ class ModifyTable:
 
     def _insert_batch(self, rows: Rows, x: ExecContext) -> Awaitable[Rows]:
         router = self._dml.router
-        return self.target.insert(rows, x) if router is None else self._insert_routed(router, rows, x)
+        if router is None:
+            return self.target.insert(rows, x)
+        return router.insert(rows, x, is_returning=self._dml.returning is not None)
 
     async def run_referential_action(self, rows: Rows, x: ExecContext) -> None:
         """Run an UPDATE or DELETE over rows that a foreign key has just read. Triggers run as the table's owner."""
@@ -145,26 +145,6 @@ class ModifyTable:
 
     def _begin(self, x: ExecContext) -> ModifyState:
         return ModifyState(self._dml, x, routines_of(x.env).watchers[-1])  # See `Executable.enter`.
-
-    async def _insert_routed(self, router: TupleRouter, rows: Rows, x: ExecContext) -> Rows:
-        """Insert rows into a partitioned table, as one batch per partition. Return them in their original order, for
-        RETURNING.
-        """
-        groups, unrouted = await router.route_batch(rows, x)
-        results = list(rows)
-        for child, numbers in groups.items():
-            new = await child.from_root([rows[at] for at in numbers], x)
-            try:
-                new = await child.insert(new, x)
-            except SqlError as error:
-                error.row = None if error.row is None else numbers[error.row]
-                raise
-            if self._dml.returning is not None:
-                for at, row in zip(numbers, new, strict=True):
-                    results[at] = child.to_root(row)
-        if unrouted is not None:
-            raise unrouted
-        return results
 
     async def _modify_matches(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Update or delete rows that come from a join, or from several partitions or child tables, one table at a time.

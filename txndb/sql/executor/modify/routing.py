@@ -73,7 +73,7 @@ class TupleRouter:
             for table_id, level in self._plan.levels.items()
         }
 
-    def _child(self, table_id: int) -> ChildRelation:
+    def child(self, table_id: int) -> ChildRelation:
         if table_id not in self._children:
             self._children[table_id] = ChildRelation(
                 self._builder, self._plan.children[table_id], self._row_at_a_time, self.table, self._layout
@@ -82,7 +82,7 @@ class TupleRouter:
 
     def locate(self, row: Row) -> tuple[ResultRelation, Row]:
         """Return the child that a row was read from, and the row as it is stored there."""
-        return self._child(row[self._width - 2]), row[self._width - 1]
+        return self.child(row[self._width - 2]), row[self._width - 1]
 
     def primary_keys(self, rows: Rows) -> list[bytes]:
         """Return the primary keys of rows that were read."""
@@ -105,7 +105,27 @@ class TupleRouter:
             at = level.partition_bounds.find(key)
             if not at:
                 raise _no_partition(level, key, x)
-        return self._child(at)
+        return self.child(at)
+
+    async def insert(self, rows: Rows, x: ExecContext, *, is_returning: bool) -> Rows:
+        """Insert rows into a partitioned table, as one batch per partition. Return them in their original order, for
+        RETURNING.
+        """
+        groups, unrouted = await self.route_batch(rows, x)
+        results = list(rows)
+        for child, numbers in groups.items():
+            new = await child.from_root([rows[at] for at in numbers], x)
+            try:
+                new = await child.insert(new, x)
+            except SqlError as error:
+                error.row = None if error.row is None else numbers[error.row]
+                raise
+            if is_returning:
+                for at, row in zip(numbers, new, strict=True):
+                    results[at] = child.to_root(row)
+        if unrouted is not None:
+            raise unrouted
+        return results
 
     async def route_batch(
         self, rows: Rows, x: ExecContext

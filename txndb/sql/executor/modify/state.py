@@ -33,7 +33,7 @@ ROW_WORK: Final = 32
 """The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""
 
 
-class _RelationState:
+class RelationState:
     """The triggers of one target table or partition during one execution, and the rows that were written to it."""
 
     def __init__(self, relation: ResultRelation, triggers: dict[str, Triggers], written: WrittenRows) -> None:
@@ -101,7 +101,7 @@ class ModifyState:
         self._triggers = {
             event: Triggers(x, table, event, dml.assigned, rows=is_plain) for event in dml.events
         }
-        self._states = {dml.target: _RelationState(dml.target, self._triggers, written)} if is_plain else {}
+        self._states = {dml.target: RelationState(dml.target, self._triggers, written)} if is_plain else {}
         self._root_deletes, self._root_updates = RowChanges(table, [], []), RowChanges(table, [], [])
         """The changes to a partitioned table as a whole, for the foreign keys that refer to it or to an ancestor."""
         self._result = DmlResult(dml, x)
@@ -109,13 +109,13 @@ class ModifyState:
         for triggers in self._triggers.values():
             triggers.begin()
 
-    def _state(self, relation: ResultRelation) -> _RelationState:
+    def _state(self, relation: ResultRelation) -> RelationState:
         if relation not in self._states:
             assigned = relation.positions(self._dml.assigned)
             triggers = {
                 event: Triggers(self._x, relation.table, event, assigned, named=False) for event in EVENTS
             }
-            self._states[relation] = _RelationState(relation, triggers, self._written)
+            self._states[relation] = RelationState(relation, triggers, self._written)
         return self._states[relation]
 
     async def insert_rows(self, rows: Rows) -> None:
@@ -160,7 +160,7 @@ class ModifyState:
             elif await state.delete(old, x):
                 self._finish_row("DELETE", row, None)
 
-    async def _prepare_insert(self, row: Row, event: str) -> tuple[_RelationState, Row | None]:
+    async def _prepare_insert(self, row: Row, event: str) -> tuple[RelationState, Row | None]:
         """Route a new row, fire its BEFORE triggers and check it. The row is None if a trigger skips it."""
         x = self._x
         router = self._dml.router
@@ -192,7 +192,7 @@ class ModifyState:
             ) is not None:
                 await self._update(state, existing, (*read, True), resolved)
 
-    async def _update(self, state: _RelationState, old: Row, read: Row, values: Row) -> None:
+    async def _update(self, state: RelationState, old: Row, read: Row, values: Row) -> None:
         """Update the stored row `old`, firing its triggers and moving it to another partition if necessary.
 
         `read` is the input row that `old` came from. `values` is the new row, in the column layout of the table that
@@ -212,7 +212,7 @@ class ModifyState:
         if new is not None:
             self._finish_row("UPDATE", read, state.relation.to_root(new) + read[dml.width :])
 
-    async def _move(self, source: _RelationState, old: Row, new: Row) -> tuple[_RelationState, Row | None]:
+    async def _move(self, source: RelationState, old: Row, new: Row) -> tuple[RelationState, Row | None]:
         """Delete a row from its partition, and insert its new version into another."""
         x = self._x
         relation = source.relation

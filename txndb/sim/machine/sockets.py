@@ -1,0 +1,157 @@
+"""Simulated TCP connections from a node to the pgwire server of another, as subscriptions make them.
+
+Data arrives in order, with the delays of the network between the two machines, and waits while their link is blocked.
+When either process ends, the data in flight is lost and the other side sees the end of the stream.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from txndb.sim.machine.loop import Incarnation
+from txndb.sim.machine.network import Network
+
+RETRANSMIT_US: Final = 200_000
+
+
+class Endpoint(NamedTuple):
+    machine: int
+    process: Incarnation
+
+
+def host_name_of(machine: int) -> str:
+    """Return the name under which a simulated node accepts SQL connections, on any port."""
+    return f"node{machine}"
+
+
+class _Direction:
+    """One direction of a connection. Empty data is the end of the stream."""
+
+    def __init__(
+        self, network: Network, source: Endpoint, target: Endpoint, deliver: Callable[[bytes], None]
+    ) -> None:
+        self._network = network
+        self._link = source.machine, target.machine
+        self._target = target.process
+        self._deliver = deliver
+        self._in_flight: deque[bytes] = deque()
+        self.is_ended = False
+
+    def send(self, data: bytes) -> None:
+        if self.is_ended:
+            return
+        self.is_ended = not data
+        if not self._in_flight:
+            self._network.later(self._network.delay_us(*self._link), self._arrive)
+        self._in_flight.append(data)
+
+    def reset(self) -> None:
+        if not self.is_ended:
+            self._in_flight.clear()
+            self.send(b"")
+
+    def _arrive(self) -> None:
+        if self._network.is_blocked(*self._link) or self._network.is_clogged(*self._link):
+            self._network.later(RETRANSMIT_US, self._arrive)
+            return
+        while self._in_flight:
+            self._target.call_soon(self._deliver, self._in_flight.popleft())
+
+
+class _ServerTransport(asyncio.Transport):
+    """The server's end of a connection, whose buffers are unbounded."""
+
+    def __init__(self, to_client: _Direction, rewrite: Callable[[bytes], bytes]) -> None:
+        super().__init__({"peername": ("127.0.0.1", 0)})
+        self._to_client = to_client
+        self._rewrite = rewrite
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if data:
+            self._to_client.send(self._rewrite(bytes(data)))
+
+    def is_closing(self) -> bool:
+        return self._to_client.is_ended
+
+    def close(self) -> None:
+        self._to_client.send(b"")
+
+    def abort(self) -> None:
+        self._to_client.reset()
+
+    def pause_reading(self) -> None:
+        """Do nothing, because a subscriber sends little."""
+
+    def resume_reading(self) -> None:
+        """Do nothing, because reading never pauses."""
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing, because all data is accepted at once."""
+
+
+class SimSocket:
+    """The client's end of a connection. See `txndb.cluster.environment.OutgoingSocket`."""
+
+    def __init__(self, sockets: Sockets, network: Network, client: Endpoint, server: Listener) -> None:
+        self._sockets = sockets
+        self._protocol = server.accept()
+        self._received: asyncio.Queue[bytes] = asyncio.Queue()
+        self._to_server = _Direction(network, client, server.endpoint, self._arrive_at_server)
+        self._to_client = _Direction(network, server.endpoint, client, self._received.put_nowait)
+        self._watches = [
+            (end.process, end.process.watch_death(self.reset)) for end in (client, server.endpoint)
+        ]
+        transport = _ServerTransport(self._to_client, sockets.rewrite)
+        server.endpoint.process.call_soon(self._protocol.connection_made, transport)
+
+    def _arrive_at_server(self, data: bytes) -> None:
+        if data:
+            self._protocol.data_received(data)
+        else:
+            self._protocol.connection_lost(None)
+
+    async def receive(self) -> bytes:
+        return await self._received.get()
+
+    def send(self, data: bytes) -> None:
+        self._to_server.send(data)
+
+    async def start_tls(self, host: str, parameters: Mapping[str, str]) -> bytes | None:
+        raise ConnectionError("the simulator has no TLS")
+
+    def reset(self) -> None:
+        self._to_server.reset()
+        self._to_client.reset()
+        self.close()
+
+    def close(self) -> None:
+        self._to_server.send(b"")
+        self._sockets.open.pop(self, None)
+        for process, key in self._watches:
+            process.unwatch_death(key)
+
+
+class Listener(NamedTuple):
+    endpoint: Endpoint
+    accept: Callable[[], asyncio.Protocol]
+
+
+class Sockets:
+    """The listeners and connections of one simulation."""
+
+    def __init__(self) -> None:
+        self.listeners: dict[str, Listener] = {}
+        self.open: dict[SimSocket, None] = {}
+        self.rewrite: Callable[[bytes], bytes] = bytes
+        """Changes the messages that servers send, to imitate another publisher."""
+
+    def connect(self, network: Network, client: Endpoint, host: str) -> SimSocket:
+        listener = self.listeners.get(host)
+        if listener is None or not listener.endpoint.process.alive:
+            raise ConnectionRefusedError("connection refused")
+        socket = SimSocket(self, network, client, listener)
+        self.open[socket] = None
+        return socket

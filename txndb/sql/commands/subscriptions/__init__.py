@@ -1,0 +1,1 @@
+"""The statements and the job of subscriptions (docs/architecture/subscriptions.md)."""

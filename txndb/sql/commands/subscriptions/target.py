@@ -1,0 +1,157 @@
+"""Maps a published relation to a local table, and converts its values to stored rows (rules X23 and X24)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.datum import Datum
+from txndb.errors import (
+    ProtocolError,
+    SqlError,
+    sql_error,
+)
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
+from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
+from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.snapshot import CacheInputs, Catalog
+from txndb.sql.commands.copy.insertion import insert_statement, stored_cells, stored_rows
+from txndb.sql.commands.subscriptions.finder import RowFinder
+from txndb.sql.commands.subscriptions.tables import fires_row_triggers, with_partitions
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, Row, batch_project
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.modify.relation import ResultRelation
+from txndb.sql.executor.modify.statement import CompiledDml
+from txndb.sql.optimizer.planner import plan_statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.physical import InsertPlan
+from txndb.sql.session.session import Session
+from txndb.sql.subscriptions.pgoutput import UNCHANGED, Cells, Relation
+from txndb.sql.subscriptions.publisher import quote_name
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.textio import text_parser
+from txndb.sqlstate import SqlState
+
+FIRST_RUN_ROWS: Final = 16
+
+
+def _local_columns(relation: Relation, table: TableDesc) -> list[ColumnDesc]:
+    writable = {name: column for name, column in visible_columns(table).items() if column.generated is None}
+    if missing := [quote_name(name) for name in relation.columns if name not in writable]:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'logical replication target relation "{relation}" is missing replicated columns: {", ".join(missing)}',
+        )
+    return [writable[name] for name in relation.columns]
+
+
+class Target:
+    """The compiled parts of an INSERT of the published columns, which also serve updates and deletions.
+
+    *Values* are parsed cells, in the publisher's order of columns.
+    """
+
+    def __init__(self, session: Session, catalog: Catalog, table: TableDesc, relation: Relation) -> None:
+        self.table = table
+        self.relation = relation
+        self.columns = _local_columns(relation, table)
+        self._parsers = [text_parser(column_type(column)) for column in self.columns]
+        self._identity = [relation.columns.index(name) for name in relation.identity]
+        self.executable = self._plan(session, catalog)
+        plan = self.executable.plan.root
+        assert isinstance(plan, InsertPlan)
+        dml = CompiledDml(Builder(catalog.tracking(None), len(self.columns)), plan, row_at_a_time=False)
+        self.root = dml.target
+        self.router = dml.router
+        self.with_defaults = stored_rows(self.executable)
+        cells = stored_cells(plan)
+        layout = {number: number for number in range(len(self.columns))}
+        self._check_domains = batch_project(
+            Codegen(layout, 0), [cells[column.position] for column in self.columns]
+        )
+        self.tables = with_partitions(catalog, table)
+        self.hierarchy_id = [table, *ancestors_of(catalog, table)][-1].id
+        self.fires_triggers = fires_row_triggers(self.tables)
+        self._identity_selects_partition = all(
+            part.column in relation.identity for level in self.tables for part in level.partition_key
+        )
+        self._finders: dict[ResultRelation, RowFinder] = {}
+        self._positions: dict[ResultRelation, list[int]] = {}
+        self.run_rows = FIRST_RUN_ROWS
+        """How many rows to look up at once. It adapts to their width."""
+
+    def _plan(self, session: Session, catalog: Catalog) -> Executable:
+        uses: set[LookupKey] = set()
+        recording = catalog.recording(uses)
+        session.context.functions.catalog = recording
+        bind_context = BindContext(recording, session.context.info, session.services.virtual, [], session.env)
+        bind_context.required_privileges.with_policies = False
+        name = ast.Name((self.relation.schema, self.relation.name), oid=self.table.id)
+        plan = plan_statement(bind_context, insert_statement(name, self.relation.columns))
+        executable = Executable(recording.tracking(None), plan, frozenset(uses))
+        executable.inputs = CacheInputs(recording)
+        return executable
+
+    def finder(self, stored_in: ResultRelation) -> RowFinder:
+        if stored_in not in self._finders:
+            self._finders[stored_in] = RowFinder(stored_in.codec, self.relation.identity)
+        return self._finders[stored_in]
+
+    def positions(self, stored_in: ResultRelation) -> list[int]:
+        """Return where the table or one of its partitions stores each published column."""
+        if stored_in not in self._positions:
+            self._positions[stored_in] = list(
+                stored_in.positions([column.position for column in self.columns])
+            )
+        return self._positions[stored_in]
+
+    def parse(self, cells: Cells, env: EvalContext) -> Row:
+        if len(cells) != len(self._parsers):
+            raise ProtocolError(
+                f'the publisher sent a row with the wrong number of columns for "{self.relation}"'
+            )
+        return tuple(
+            [
+                parse(cell, env) if type(cell) is str else cell
+                for parse, cell in zip(self._parsers, cells, strict=True)
+            ]
+        )
+
+    def probe(self, stored_in: ResultRelation, values: Row) -> Row:
+        """Return a row that has only the replica identity."""
+        cells: list[Datum] = [None] * stored_in.codec.width
+        positions = self.positions(stored_in)
+        for number in self._identity:
+            if values[number] is UNCHANGED:
+                raise ProtocolError(
+                    f'the publisher omitted a value of the replica identity of "{self.relation}"'
+                )
+            cells[positions[number]] = values[number]
+        return tuple(cells)
+
+    def updated(self, stored_in: ResultRelation, old: Row, values: Row, env: EvalContext) -> Row:
+        """Return a row's new version, which keeps its local columns and the values that the publisher omitted."""
+        positions = self.positions(stored_in)
+        complete = [
+            old[at] if value is UNCHANGED else value for at, value in zip(positions, values, strict=True)
+        ]
+        (checked,) = self._check_domains([tuple(complete)], (), env)
+        cells = list(old)
+        for position, value in zip(positions, checked, strict=True):
+            cells[position] = value
+        return tuple(cells)
+
+    def places_of(self, values: Row, x: ExecContext) -> list[ResultRelation]:
+        """Return the table, or those of its partitions that may hold the row with this replica identity."""
+        if self.router is None:
+            return [self.root]
+        if not self._identity_selects_partition:
+            return [self.router.child(table.id) for table in self.tables if not table.strategy]
+        try:
+            return [self.router.route(self.probe(self.root, values), x)]
+        except SqlError as error:
+            if error.code != SqlState.CHECK_VIOLATION:
+                raise
+            return []
