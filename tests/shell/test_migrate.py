@@ -1,0 +1,235 @@
+"""`txndb migrate` between a real PostgreSQL server and a real node."""
+
+import os
+import re
+import subprocess
+import sys
+from itertools import count
+from pathlib import Path
+
+import psycopg
+import pytest
+from click.testing import CliRunner
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.support.postgres.server import NOT_INSTALLED, find_postgres, postgres_program, temporary_postgres
+from txndb.shell.migrate import cutover
+from txndb.shell.migrate.address import connection_string, parse_url
+from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
+from txndb.shell.migrate.database import Database
+from txndb.shell.migrate.schema import split_dump
+from txndb.tools.localcluster import LocalCluster
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/moving-from-postgresql.md"
+TABLES = """CREATE TABLE orders (id serial PRIMARY KEY, total numeric, at timestamptz DEFAULT now());
+    CREATE TABLE visits (page text);
+    INSERT INTO orders (total) SELECT generate_series(1, 20);
+    INSERT INTO visits VALUES ('a'), ('a'), (NULL);
+    ALTER TABLE orders ADD CONSTRAINT not_three CHECK (total <> 3) NOT VALID;
+    COMMENT ON CONSTRAINT not_three ON orders IS 'An old row violates this.'"""
+LEFTOVERS = """SELECT pubname FROM pg_publication
+    UNION ALL SELECT slot_name FROM pg_replication_slots WHERE database = current_database()
+    UNION ALL SELECT subname FROM pg_subscription, pg_database d WHERE d.oid = subdbid AND datname = current_database()
+    UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f'"""
+DATABASE_NUMBERS = count()
+
+pytestmark = [pytest.mark.process, pytest.mark.live_postgres]
+
+
+def sql(url, text):
+    with psycopg.connect(url, autocommit=True) as conn:
+        cursor = conn.execute(text)
+        return cursor.fetchall() if cursor.description else None
+
+
+def migrate(*arguments, exit_code=0):
+    result = CliRunner().invoke(command, arguments, catch_exceptions=False)
+    assert result.exit_code == exit_code, result.output
+    return result.output
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    """The URLs of PostgreSQL and txndb, without a database. The guide copies all roles, so the server is not shared."""
+    if find_postgres() is None:
+        pytest.skip(NOT_INSTALLED)
+    with (
+        temporary_postgres() as postgres,
+        LocalCluster(tmp_path_factory.mktemp("migrate"), 1) as cluster,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("PATH", f"{Path(sys.executable).parent}:{find_postgres()}", prepend=":")
+        for setting in ("wal_retrieve_retry_interval", "wal_writer_delay"):
+            sql(postgres, f"ALTER SYSTEM SET {setting} = '20ms'")
+        sql(postgres, "SELECT pg_reload_conf()")
+        yield postgres.rpartition("/")[0], cluster.nodes[0].url.rpartition("/")[0]
+
+
+@pytest.fixture
+def databases(servers):
+    """The URLs of an empty database on PostgreSQL, and of one on txndb."""
+    name = f"db{next(DATABASE_NUMBERS)}"
+    for server in servers:
+        sql(f"{server}/postgres", f"CREATE DATABASE {name}")
+    return [f"{server}/{name}" for server in servers]
+
+
+def test_guide_moves_a_database_and_back(servers, tmp_path):
+    old, new = (f"{server}/shop" for server in servers)
+    for statement in (
+        "CREATE ROLE app",
+        "CREATE DATABASE shop OWNER app",
+        "ALTER DATABASE shop SET work_mem = '8MB'",
+    ):
+        sql(f"{servers[0]}/postgres", statement)
+    sql(
+        old,
+        f"""SET ROLE app; {TABLES};
+        CREATE TABLE "Line %s" (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "order" int REFERENCES orders);
+        CREATE UNLOGGED TABLE cache (key text);
+        CREATE MATERIALIZED VIEW revenue AS SELECT sum(total) FROM orders;
+        CREATE RULE keep_orders AS ON DELETE TO orders DO INSTEAD NOTHING""",
+    )
+    _, *blocks = re.findall(r"^```(sh|text)\n(.*?)^```", GUIDE.read_text("utf-8"), re.MULTILINE | re.DOTALL)
+    environment = os.environ | {"OLD": servers[0], "NEW": servers[1]}
+    in_use, idle = old, new
+    order_count = 20
+    output = ""
+    for language, block in blocks:
+        if language == "text":
+            assert re.search(".*".join(map(re.escape, block.split("…"))), output), output
+            continue
+        sql(in_use, "INSERT INTO orders (total) VALUES (1); UPDATE visits SET page = page || '!'")
+        order_count += 1
+        done = subprocess.run(
+            ["bash", "-ec", block], cwd=tmp_path, env=environment, capture_output=True, text=True
+        )
+        assert done.returncode == 0, block + done.stdout + done.stderr
+        output = done.stdout
+        if "--cutover" in block:
+            in_use, idle = idle, in_use
+            assert sql(in_use, "SELECT count(*), sum(total) = (TABLE revenue) FROM orders") == [
+                (order_count, True)
+            ]
+    assert sql(old, LEFTOVERS) == sql(new, LEFTOVERS) == []
+
+
+def test_nothing_changes_unless_the_report_is_accepted(databases):
+    source, target = databases
+    sql(source, f"{TABLES}; CREATE TABLE shapes (at point)")
+    output = migrate(source, target, exit_code=1)
+    assert "the rows of public.shapes, which cannot be created" in output
+    assert "add --yes" in output
+    assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
+    assert sql(target, "SELECT * FROM pg_tables WHERE schemaname = 'public'") == []
+    assert "no migration" in migrate(source, target, "--cutover", exit_code=1)
+    assert "the target is not empty" in migrate(target, source, "--yes", exit_code=1)
+    sql(source, "CREATE ROLE stranger LOGIN; ALTER TABLE visits OWNER TO stranger")
+    assert "lacks these roles: stranger" in migrate(source, target, "--yes", exit_code=1)
+    assert "needs the attribute REPLICATION" in migrate(
+        f"{source}?user=stranger", target, "--yes", exit_code=1
+    )
+
+
+def test_cutover_refuses_writers_differences_and_unknown_tables(databases, monkeypatch):
+    target, source = databases
+    sql(source, TABLES)
+    migrate(source, target, "--yes", "--no-follow")
+
+    def refusal():
+        return migrate(source, target, "--cutover", "--yes", exit_code=1)
+
+    def compare_and_write(*arguments, compare=cutover.compare_tables):
+        compare(*arguments)
+        sql(source, "DELETE FROM orders WHERE id = 2")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cutover, "compare_tables", compare_and_write)
+        assert "still being written (1 change)" in refusal()
+    sql(target, "UPDATE visits SET page = '' WHERE page IS NULL")
+    assert "public.visits has different values" in refusal()
+    sql(target, "UPDATE visits SET page = NULL WHERE page = ''")
+    sql(source, "CREATE TABLE late AS SELECT 1 AS id")
+    assert "the target lacks these tables: public.late" in refusal()
+    sql(target, "CREATE TABLE late (id int)")
+    assert "have not been copied: public.late" in refusal()
+    migrate(source, target, "--yes", "--no-follow")
+    assert "3 tables with 23 rows are equal" in migrate(source, target, "--cutover", "--yes")
+    assert sql(target, "SELECT nextval('orders_id_seq')") == [(21,)]
+    assert sql(target, "SELECT convalidated FROM pg_constraint WHERE conname = 'not_three'") == [(False,)]
+    assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
+
+
+def test_each_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
+    source, target = databases
+    sql(source, TABLES)
+    interrupted = set()
+
+    def run_and_interrupt(database, *statements, run=Database.run):
+        run(database, *statements)
+        last = statements[-1]
+        if re.match("(CREATE|ALTER|COMMENT ON) (SUB|PUB)|COMMIT|ALTER TABLE .* REPLICA", last):
+            if (database.side, last) not in interrupted:
+                interrupted.add((database.side, last))
+                raise KeyboardInterrupt
+
+    def repeat(*arguments):
+        interrupted.clear()
+        with monkeypatch.context() as patch:
+            patch.setattr(Database, "run", run_and_interrupt)
+            while (
+                result := CliRunner().invoke(command, [*arguments, "--yes"], catch_exceptions=False)
+            ).exit_code:
+                assert result.exit_code == INTERRUPTED_EXIT_CODE, result.output
+        assert len(interrupted) > 3
+
+    repeat(source, target, "--no-follow")
+    repeat(source, target, "--cutover", "--way-back")
+    sql(target, "INSERT INTO orders DEFAULT VALUES")
+    migrate(target, source, "--no-follow")
+    repeat(target, source, "--abandon")
+    assert sql(source, "SELECT count(*), max(id) FROM orders") == [(21, 21)]
+    assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
+
+
+def test_pg_dump_must_be_recent_and_gets_no_password_as_an_argument(databases, monkeypatch, tmp_path):
+    source, target = databases
+    arguments = source.replace("root@", "root:hunter2@"), target, "--check"
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert "pg_dump is needed" in migrate(*arguments, exit_code=1)
+    program = tmp_path / "pg_dump"
+    program.write_text("#!/bin/sh\necho 'pg_dump (PostgreSQL) 13.4'")
+    program.chmod(0o755)
+    assert "version 13, which is too old" in migrate(*arguments, exit_code=1)
+    program.write_text(
+        f'#!/bin/sh\necho "$PGPASSWORD $*" > "$0.call"\nexec {postgres_program("pg_dump")} "$@"'
+    )
+    assert "hunter2" not in migrate(*arguments)
+    assert program.with_suffix(".call").read_text().rindex("hunter2") == 0
+
+
+@pytest.mark.parametrize("url", ["mysql://u:hunter2@h/d", "postgresql://u:hunter2/x@h/d", "password=hunter2"])
+def test_invalid_url_is_not_quoted(url):
+    output = migrate(url, url, exit_code=1)
+    assert "SOURCE_URL is not a valid URL" in output
+    assert "hunter2" not in output
+
+
+def test_connection_string_means_the_same_to_libpq():
+    address = parse_url("txndb://u:a%27%5C%20b@one,two:5/d%20b?sslmode=verify-full", "URL")
+    assert conninfo_to_dict(connection_string(address, with_secrets=True)) == {
+        "host": "one,two",
+        "port": "7432,5",
+        "user": "u",
+        "password": "a'\\ b",
+        "dbname": "d b",
+        "sslmode": "verify-full",
+    }
+
+
+def test_actions_of_a_rule_stay_in_its_statement():
+    rule = "CREATE RULE r AS ON INSERT TO t DO (SELECT ')'; DELETE FROM u; )"
+    assert list(split_dump(f"\\restrict a1\n-- note\n{rule};\nSELECT 1;\n\\unrestrict a1\n")) == [
+        rule,
+        "SELECT 1",
+    ]

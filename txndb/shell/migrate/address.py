@@ -1,0 +1,46 @@
+"""Converts the command's URLs to the libpq connection strings that pg_dump and subscriptions need."""
+
+from __future__ import annotations
+
+from msgspec.structs import asdict
+
+from txndb.client import InterfaceError
+from txndb.client.target import Target, parse_target
+from txndb.client.tls_options import TlsOptions
+from txndb.shell.migrate.errors import MigrationError
+
+
+def parse_url(url: str, what: str) -> Target:
+    """Parse a URL. The error quotes no part of it, because any part of a malformed URL may be the password."""
+    try:
+        address = parse_target(url)
+    except InterfaceError:
+        address = Target()
+    if address.embedded:
+        raise MigrationError(
+            f"{what} is not a valid URL",
+            "Use postgresql://user@host:port/database with libpq's parameters, and percent-encode special characters.",
+        )
+    return address
+
+
+def connection_string(address: Target, *, with_secrets: bool) -> str:
+    hosts = ",".join(host for host, _ in address.hosts)
+    defaults = asdict(TlsOptions())
+    values = {
+        "host": ",".join(address.names) or hosts,
+        "hostaddr": hosts if address.names else "",
+        "port": ",".join(str(port) for _, port in address.hosts),
+        "user": address.user,
+        "dbname": address.database,
+        "password": address.password,
+        "target_session_attrs": "" if address.session_attrs == "any" else address.session_attrs,
+        **{name: value for name, value in asdict(address.tls).items() if value != defaults[name]},
+    }
+    if not with_secrets:
+        values |= {"password": "", "sslpassword": ""}
+    return " ".join(f"{name}={_quoted(value)}" for name, value in values.items() if value)
+
+
+def _quoted(value: str) -> str:
+    return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"

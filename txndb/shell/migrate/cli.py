@@ -1,0 +1,142 @@
+"""The options of `txndb migrate`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Final
+
+import click
+import msgspec
+
+from txndb.server.cli import fail
+from txndb.shell.migrate import watch
+from txndb.shell.migrate.cutover import abandon, cut_over
+from txndb.shell.migrate.database import Database
+from txndb.shell.migrate.errors import MigrationError, StatementError
+from txndb.shell.migrate.migration import Migration
+from txndb.shell.migrate.report import make_report, print_report
+from txndb.shell.migrate.start import start
+from txndb.sqlstate import SqlState
+
+INTERRUPTED_EXIT_CODE: Final = 130
+_LOCK_ID: Final = int.from_bytes(b"txndbmig")
+
+
+class _Options(msgspec.Struct, frozen=True):
+    source_url: str
+    target_url: str
+    source_address: str | None
+    target_address: str | None
+    check: bool
+    no_follow: bool
+    cutover: bool
+    way_back: bool
+    timeout: int
+    abandon: bool
+    yes: bool
+
+
+@click.command("migrate")
+@click.argument("source_url")
+@click.argument("target_url")
+@click.option("--check", is_flag=True, help="Only report what would not carry over.")
+@click.option("--no-follow", is_flag=True, help="Exit as soon as the target has caught up.")
+@click.option(
+    "--cutover",
+    is_flag=True,
+    help="Wait for the last change, compare all tables, copy the sequences, and stop replicating.",
+)
+@click.option(
+    "--way-back", is_flag=True, help="With --cutover, go on to replicate from the target to the source."
+)
+@click.option(
+    "--timeout",
+    type=click.IntRange(1, 86_400),
+    default=60,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long --cutover waits for the last change.",
+)
+@click.option("--abandon", is_flag=True, help="Stop replicating, and remove what was added to the source.")
+@click.option(
+    "--source-address", metavar="URL", help="The source's URL for the target's server, if it differs."
+)
+@click.option(
+    "--target-address", metavar="URL", help="The target's URL for the source's server, if it differs."
+)
+@click.option("--yes", "-y", is_flag=True, help="Accept the report, and ask no questions.")
+def command(**given: object) -> None:
+    """Move a live database from or to PostgreSQL, or between clusters.
+
+    The command reports what would not carry over. Once you accept that, it copies the schema and the rows into the
+    empty target database, and shows the lag. Then stop the application, and run it with --cutover. Every step can be
+    interrupted and repeated.
+
+    It needs pg_dump. Passwords come from the URLs, from TXNDB_SOURCE_PASSWORD and TXNDB_TARGET_PASSWORD, or from a
+    prompt.
+    """
+    options = msgspec.convert(given, _Options)
+    if sum((options.check, options.no_follow, options.cutover, options.abandon)) > 1:
+        raise click.UsageError("Give only one of --check, --no-follow, --cutover and --abandon.")
+    if options.way_back and not options.cutover:
+        raise click.UsageError("--way-back needs --cutover.")
+    if options.target_address and not options.way_back:
+        raise click.UsageError("--target-address needs --way-back.")
+    try:
+        with (
+            closing(Database("source", options.source_url, options.source_address)) as source,
+            closing(Database("target", options.target_url, options.target_address)) as target,
+        ):
+            _run(source, target, options)
+    except MigrationError as error:
+        fail(str(error), 1)
+    except msgspec.DecodeError as error:
+        fail(f"the comment on the migration's subscription or publication was overwritten: {error}", 1)
+    except (KeyboardInterrupt, click.Abort):
+        fail("interrupted. Repeat the command to continue, or use --abandon.", INTERRUPTED_EXIT_CODE)
+
+
+def _run(source: Database, target: Database, options: _Options) -> None:
+    confirm = partial(_confirm, is_accepted=options.yes)
+    with _exclusively(target):
+        migration = Migration.between(source, target)
+        if options.check:
+            print_report(make_report(source, target), source)
+            return
+        if options.cutover:
+            cut_over(migration, confirm, with_way_back=options.way_back, timeout_s=options.timeout)
+            return
+        if options.abandon:
+            abandon(migration, confirm)
+            return
+        start(migration, confirm)
+    watch.wait_for_copy(migration)
+    watch.wait_for_changes(migration)
+    click.echo("To switch, stop the application and repeat this command with --cutover.")
+    if not options.no_follow:
+        watch.follow(migration)
+
+
+@contextmanager
+def _exclusively(target: Database) -> Iterator[None]:
+    """Keep other runs from changing the migration. After an error, closing the connection releases the lock."""
+    try:
+        target.run("SET LOCAL lock_timeout = '2s'", f"SELECT pg_advisory_lock({_LOCK_ID})")
+    except StatementError as error:
+        if error.sqlstate != SqlState.LOCK_NOT_AVAILABLE:
+            raise
+        raise MigrationError("another txndb migrate is working on this target") from None
+    yield
+    target.run(f"SELECT pg_advisory_unlock({_LOCK_ID})")
+
+
+def _confirm(question: str, *, is_accepted: bool) -> None:
+    if is_accepted:
+        return
+    if not sys.stdin.isatty():
+        raise MigrationError("nothing was changed", f'To answer "{question}" without a terminal, add --yes.')
+    if not click.confirm(question):
+        raise MigrationError("nothing was changed")

@@ -1,0 +1,113 @@
+"""Shows the progress of the initial copy, and how far the target lags behind the source."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import deque
+from collections.abc import Iterator
+from typing import Final
+
+import click
+from rich.filesize import decimal
+
+from txndb.shell.migrate.display import Status, counted, status_line
+from txndb.shell.migrate.errors import MigrationError
+from txndb.shell.migrate.migration import Migration, Phase
+from txndb.shell.migrate.publication import Publication
+
+POLL_S_MIN: Final = 0.05
+POLL_S_MAX: Final = 1.0
+SAMPLES_MAX: Final = 100_000
+TXNDB_POSITIONS_PER_S: Final = 2048 * 1_000_000
+"""txndb's positions measure time (rule X6), whereas PostgreSQL's count bytes."""
+_COPYING: Final = """SELECT relid, tuples_processed FROM pg_stat_progress_copy
+    WHERE datname = current_database() AND command = 'COPY TO'"""
+
+
+class EndedElsewhereError(MigrationError):
+    """Another run of the command has cut over or abandoned the migration."""
+
+
+def _polling(migration: Migration, status: Status) -> Iterator[int]:
+    """Yield the confirmed position at growing intervals, and print the subscription's errors."""
+    pause_s = POLL_S_MIN
+    while True:
+        state = migration.state()
+        if state is None or state.phase is Phase.ENDING:
+            raise EndedElsewhereError("Another run of the command has ended the migration.")
+        yield migration.publication.confirmed_position()
+        status.warn(migration.trouble())
+        time.sleep(pause_s)
+        pause_s = min(POLL_S_MAX, 1.5 * pause_s)
+
+
+def wait_for_copy(migration: Migration) -> None:
+    published = migration.publication.tables()
+    tables = {name: table for name, table in migration.source.tables().items() if name in published}
+    sizes = {name: max(1.0, table.estimated_rows) for name, table in tables.items()}
+    with status_line() as status:
+        for _ in _polling(migration, status):
+            waiting = published - migration.copied_tables()
+            if not waiting:
+                break
+            sent = {oid: count for oid, count in migration.source.rows(_COPYING)}
+            rows_left = sum(max(1.0, sizes[name] - sent.get(tables[name].oid, 0)) for name in waiting)
+            status.show(
+                f"Copying tables: {len(tables) - len(waiting)} of {len(tables)}",
+                1 - rows_left / sum(sizes.values()),
+            )
+    click.echo(f"Copied {counted(len(tables), 'table')}.")
+
+
+class _Lag:
+    """Measures the age of the oldest position of the source that the target has not confirmed."""
+
+    def __init__(self, publication: Publication) -> None:
+        self._publication = publication
+        self._samples: deque[tuple[int, float]] = deque(maxlen=SAMPLES_MAX)
+        """The unconfirmed positions of a PostgreSQL source, each with the time when it was seen."""
+
+    def describe(self, confirmed: int) -> str:
+        current = self._publication.current_position()
+        distance = max(0, current - confirmed)
+        if self._publication.database.is_txndb:
+            return f"lag {distance / TXNDB_POSITIONS_PER_S:.1f} s"
+        now_s = time.monotonic()
+        self._samples.append((current, now_s))
+        while self._samples and self._samples[0][0] <= confirmed:
+            self._samples.popleft()
+        lag_s = now_s - self._samples[0][1] if self._samples else 0
+        return f"lag {lag_s:.0f} s, {decimal(distance)} of WAL"
+
+
+def wait_for_changes(migration: Migration, timeout_s: float = math.inf) -> None:
+    """Wait until the target has everything that the source has committed by now."""
+    deadline_s = time.monotonic() + timeout_s
+    position = migration.publication.current_position()
+    lag = _Lag(migration.publication)
+    with status_line() as status:
+        for confirmed in _polling(migration, status):
+            if confirmed >= position:
+                break
+            text = lag.describe(confirmed)
+            if time.monotonic() > deadline_s:
+                raise MigrationError(
+                    f"the target has not caught up within {timeout_s:g} s: {text}", migration.trouble()
+                )
+            status.show(f"Catching up: {text}")
+    click.echo("The target has caught up.")
+
+
+def follow(migration: Migration) -> None:
+    """Show the lag until the user interrupts, or the migration ends."""
+    click.echo("Press Ctrl-C to stop watching. Replication continues without this command.")
+    lag = _Lag(migration.publication)
+    try:
+        with status_line() as status:
+            for confirmed in _polling(migration, status):
+                status.show(f"Following: {lag.describe(confirmed)}")
+    except EndedElsewhereError as ended:
+        click.echo(ended)
+    except KeyboardInterrupt:
+        click.echo("Replication continues.")
