@@ -101,7 +101,7 @@ def test_merge_with_a_collected_range_of_another_database_does_not_invalidate_a_
     world.execute(other, "CREATE TABLE busy (k int PRIMARY KEY)", "ALTER TABLE busy SPLIT AT VALUES (1), (9)")
     world.execute(other, "INSERT INTO busy VALUES (5)")
     world.wait(8)
-    world.execute(other, "ALTER TABLE busy UNSPLIT ALL")
+    world.execute(other, "ALTER TABLE busy UNSPLIT ALL", "DROP TABLE busy")
     world.wait(8)
     assert world.at(1, PEEK) == [(3,)]
 

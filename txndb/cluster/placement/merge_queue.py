@@ -31,6 +31,7 @@ from txndb.ranges.command import ThawCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
+from txndb.ranges.state import RangeState
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.txn.gather import gather
 
@@ -137,12 +138,26 @@ class MergeQueue:
             left, state.descriptor
         ):
             return False
+        if await self._would_invalidate_slot(left, state):
+            return False
         if not await self._repeat_until_idle(state.descriptor.start, api.Freeze(left)):
             return False
         right = state.descriptor
         if state.freeze is None or state.freeze.left != left or not await self._all_hold_both(left, right):
             return False
         return await self._repeat_until_idle(left.start, api.Merge(left, right))
+
+    async def _would_invalidate_slot(self, left: RangeDescriptor, right: RangeState) -> bool:
+        """Return whether only one of the ranges has the history that a replication slot needs (X16).
+
+        A slot may have spared the other one until its table was dropped.
+        """
+        protections = await self._node.sql.slot_protections()
+        slot = self._node.store.slots.get(left.range_id)
+        if slot is None or slot.replica.state is None:
+            return True
+        lower, higher = sorted((slot.replica.state.gc_threshold, right.gc_threshold))
+        return any(lower <= protected.at < higher for protected in protections)
 
     async def _describe_left_neighbour(self, right: RangeDescriptor, key: bytes) -> api.Description:
         """Describe the range that holds the keys just below `right`, searching upwards from `key`."""
