@@ -100,3 +100,45 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} knows of no good backup in the last 26 hours; see SHOW SCHEDULES and SHOW JOBS"
+      - alert: TxndbSlotLagging
+        expr: max without (instance, node) (txndb_slot_lag_seconds) > 300
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Slot {{ $labels.slot }} is over five minutes behind; see txndb_internal.replication_slots"
+      - alert: TxndbSlotKeepsHistory
+        expr: max without (instance, node) (txndb_slot_retained_seconds) > 24 * 3600
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Slot {{ $labels.slot }} keeps over a day of old row versions on disk"
+      - alert: TxndbSlotAtRisk
+        expr: max without (instance, node) (txndb_slot_at_risk) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "Slot {{ $labels.slot }} may soon be invalidated; the nodes' logs say why"
+      - alert: TxndbSlotInvalid
+        expr: max without (instance, node) (txndb_slot_invalid) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "Slot {{ $labels.slot }} is invalid; its consumer must copy the tables again"
+      - alert: TxndbSubscriptionLagging
+        expr: max without (instance, node) (txndb_subscription_lag_seconds) > 300
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} is over five minutes behind; see txndb_internal.subscriptions"
+      - alert: TxndbSubscriptionFailing
+        expr: max without (instance, node) (txndb_subscription_failing) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} has an error; see txndb_internal.subscriptions"
+      - alert: TxndbSubscriptionDiverges
+        expr: max without (instance, node) (increase(txndb_subscription_missing_rows_total[15m])) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} has skipped changes of rows that are missing here"

@@ -205,3 +205,20 @@ def test_contention_page_shows_a_wait_with_both_statements():
     world.at(3, 'DELETE FROM "<b>"')
     world.wait(1)
     assert '<b> | DELETE FROM "<b>" | TABLE "<b>" | 10' in world.text("contention", sort="aborts")
+
+
+def test_replication_page_and_metrics_show_slots_and_subscriptions():
+    world = ConsoleWorld(3)
+    assert "no replication slot" in world.text("replication")
+    world.at(
+        2,
+        "SELECT pg_create_logical_replication_slot('search', 'pgoutput')",
+        "CREATE SUBSCRIPTION \"<b>\" CONNECTION 'host=127.0.0.1 user=u' PUBLICATION p "
+        "WITH (connect = false, slot_name = s)",
+    )
+    world.wait(12)
+    text = world.text("replication")
+    assert "search | defaultdb | inactive" in text and "no consumer is connected" in text
+    assert "<b> | defaultdb | disabled" in text
+    metrics = world.node(3).metrics()
+    assert metrics['txndb_subscription_enabled{"database": "defaultdb", "subscription": "<b>"}'] == 0

@@ -7,7 +7,7 @@ from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
-from txndb.cluster.feed import slot_monitor
+from txndb.cluster.feed import monitor, slot_monitor
 from txndb.cluster.sqlnode import SqlNode
 from txndb.sql.replication.sorting import SortedChanges
 from txndb.versions import Since
@@ -18,7 +18,7 @@ STATUS = "SELECT wal_status FROM pg_replication_slots"
 
 @pytest.fixture
 def world(monkeypatch):
-    monkeypatch.setattr(slot_monitor, "CHECK_INTERVAL_US", 1_000_000)
+    monkeypatch.setattr(monitor, "CHECK_INTERVAL_US", 1_000_000)
     monkeypatch.setattr(slot_monitor, "NOTICE_US", 4_000_000)
     monkeypatch.setattr(slot_monitor, "ORPHAN_US", 2_000_000)
     made = LeaseWorld()

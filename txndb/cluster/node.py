@@ -821,7 +821,7 @@ class Node:
             **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
             **self.sql.services.jobs.metrics(),
-            **self.sql.slot_monitor.metrics(),
+            **self.sql.replication.metrics(),
             **self.memory.metrics(),
         }
 

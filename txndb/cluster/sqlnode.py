@@ -10,8 +10,8 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.contention import ClusterContention
+from txndb.cluster.feed.monitor import ReplicationMonitor
 from txndb.cluster.feed.rounds import ClusterFeed
-from txndb.cluster.feed.slot_monitor import SlotMonitor
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
@@ -112,7 +112,7 @@ class SqlNode:
         self.activity_collector = ActivityCollector(node, self.services.sessions)
         self.collations = CollationMonitor(node, self.services)
         self.services.feed = self._feed = ClusterFeed(node)
-        self.slot_monitor = SlotMonitor(node, self.services.sessions)
+        self.replication = ReplicationMonitor(node, self.services)
         self._register_slots()
 
     def _register_slots(self) -> None:
@@ -146,7 +146,7 @@ class SqlNode:
                     await self._write_first_rows()
                     await self._node.split_queue.separate_system_data()
                 await release_withheld_ranges(self._node, self.services)
-                await self.slot_monitor.invalidate_after_recovery()
+                await self.replication.slots.invalidate_after_recovery()
                 self._started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
@@ -282,4 +282,4 @@ class SqlNode:
             self.adopter.on_time()
             self.collations.on_time()
             self._feed.watched.on_time()
-            self.slot_monitor.on_time()
+            self.replication.on_time()

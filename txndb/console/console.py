@@ -19,6 +19,7 @@ from txndb.console.jobs import JobsPage
 from txndb.console.markup import Html, document, state, tag
 from txndb.console.overview import Overview
 from txndb.console.query import Query
+from txndb.console.replication import ReplicationPage
 from txndb.console.statements import StatementPages
 
 PAGES: Final = (
@@ -30,6 +31,7 @@ PAGES: Final = (
     "contention",
     "memory",
     "jobs",
+    "replication",
     "traces",
     "copies",
     "logs",
@@ -59,6 +61,7 @@ class Console:
             "contention": ContentionPage(node, reader).page,
             "memory": activity.memory,
             "jobs": JobsPage(node).page,
+            "replication": ReplicationPage(node, reader).page,
             "traces": statements.traces,
             "copies": data.copies,
             "logs": activity.logs,

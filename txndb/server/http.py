@@ -37,7 +37,7 @@ from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
-from txndb.server.metrics import DESCRIPTIONS
+from txndb.server.metrics import DESCRIPTIONS, PER_OBJECT
 from txndb.tls.tunnel import HANDSHAKE, Tunnel
 
 if TYPE_CHECKING:
@@ -89,17 +89,23 @@ class _Collector:
         self._by_node = by_node
 
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
-        families: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
+        families = {
+            name: _family(name, []) for name in PER_OBJECT
+        }  # They are described even without a sample.
         for node, values in self._by_node.items():
             for key, value in values.items():
                 name, labels = split_labels(key)
                 if node:
                     labels["node"] = str(node)
-                if name not in families:
-                    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-                    families[name] = kind(name, DESCRIPTIONS.get(name, ""), labels=list(labels))
+                if name not in families or not families[name].samples:
+                    families[name] = _family(name, list(labels))
                 families[name].add_metric(list(labels.values()), value)
         return map(families.__getitem__, sorted(families))
+
+
+def _family(name: str, labels: list[str]) -> GaugeMetricFamily | CounterMetricFamily:
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    return kind(name, DESCRIPTIONS.get(name, ""), labels=labels)
 
 
 def process_metrics() -> dict[str, float]:

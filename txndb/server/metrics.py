@@ -69,6 +69,11 @@ BY_SUBJECT: Final = {
         "txndb_slot_awaited_range": "The id of the range that delays a slot, or 0.",
         "txndb_slot_at_risk": "1 while this node may soon invalidate a slot. Its log has the reason.",
         "txndb_slot_invalid": "1 if a slot has been invalidated.",
+        "txndb_subscription_lag_seconds": "For each subscription, the age of the oldest commit that it may lack.",
+        "txndb_subscription_enabled": "1 unless a subscription is disabled.",
+        "txndb_subscription_failing": "1 while a subscription is stopped by an error.",
+        "txndb_subscription_tables_to_copy": "The tables that a subscription has yet to copy.",
+        "txndb_subscription_missing_rows_total": "Updates and deletions that a subscription skipped for lack of a row.",
     },
     "Disk and network": {
         "txndb_disk_free_bytes": "Free disk space, less the space reserved for RocksDB's compactions.",
@@ -91,3 +96,5 @@ BY_SUBJECT: Final = {
     },
 }
 DESCRIPTIONS: Final = {name: text for metrics in BY_SUBJECT.values() for name, text in metrics.items()}
+PER_OBJECT: Final = tuple(BY_SUBJECT["Logical replication"])
+"""The metrics that have a sample for each slot or subscription."""

@@ -6,7 +6,6 @@ metrics, before it is invalidated.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -14,7 +13,6 @@ from msgspec.structs import replace
 from txndb.cluster.identity import RECOVERED_KEY
 from txndb.cluster.metric_labels import with_labels
 from txndb.cluster.role import NodeRole
-from txndb.errors import OutcomeUnknownError, UnavailableError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.catalog.slots import Slot, delete_slot, put_slot, read_slot, read_slots
 from txndb.sql.catalog.virtual import ClusterSessions
@@ -22,9 +20,7 @@ from txndb.sql.replication.slots import commit_alone
 from txndb.sql.replication.status import SlotStatus, slot_statuses
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import Txn
-from txndb.versions import Since
 
-CHECK_INTERVAL_US: Final = 10_000_000
 NOTICE_US: Final = 120_000_000
 """The least time for which a slot is at risk before it is invalidated, so that an alert can fire."""
 ORPHAN_US: Final = 30_000_000
@@ -47,8 +43,6 @@ class SlotMonitor:
         self._statuses: list[SlotStatus] = []
         self._at_risk_since_us: dict[str, int] = {}
         self._orphaned_since_us: dict[tuple[str, int], int] = {}
-        self._next_check_us = node.env.time.monotonic_us() + CHECK_INTERVAL_US
-        self._is_checking = False
 
     def metrics(self) -> dict[str, float]:
         metrics: dict[str, float] = {}
@@ -64,22 +58,10 @@ class SlotMonitor:
             metrics |= with_labels(values, slot=status.slot.name)
         return metrics
 
-    def on_time(self) -> None:
-        node = self._node
-        is_due = node.env.time.monotonic_us() >= self._next_check_us
-        if is_due and not self._is_checking and node.version_in_use >= Since.LOGICAL_REPLICATION:
-            self._is_checking = True
-            node.spawn(self._check(), "replication slots")
-
-    async def _check(self) -> None:
-        try:
-            with suppress(UnavailableError, OutcomeUnknownError):
-                self._statuses = await slot_statuses(self._node, self._sessions)
-                await self._drop_orphans()
-                await self._check_risks()
-        finally:
-            self._is_checking = False
-            self._next_check_us = self._node.env.time.monotonic_us() + CHECK_INTERVAL_US
+    async def check(self) -> None:
+        self._statuses = await slot_statuses(self._node, self._sessions)
+        await self._drop_orphans()
+        await self._check_risks()
 
     async def _drop_orphans(self) -> None:
         now_us = self._node.env.time.monotonic_us()
