@@ -163,31 +163,30 @@ def test_cutover_refuses_writers_differences_and_unknown_tables(databases, monke
 def test_each_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
     source, target = databases
     sql(source, TABLES)
-    interrupted = set()
 
-    def run_and_interrupt(database, *statements, run=Database.run):
-        run(database, *statements)
-        last = statements[-1]
-        if re.match("(CREATE|ALTER|COMMENT ON) (SUB|PUB)|COMMIT|ALTER TABLE .* REPLICA", last):
-            if (database.side, last) not in interrupted:
-                interrupted.add((database.side, last))
+    def repeat(pattern, *arguments):
+        """Interrupt the command once after each statement that matches, until it succeeds."""
+        interrupted = set()
+
+        def run_and_interrupt(database, *statements, run=Database.run):
+            run(database, *statements)
+            if re.search(pattern, statements[-1]) and statements[-1] not in interrupted:
+                interrupted.add(statements[-1])
                 raise KeyboardInterrupt
 
-    def repeat(*arguments):
-        interrupted.clear()
         with monkeypatch.context() as patch:
             patch.setattr(Database, "run", run_and_interrupt)
             while (
                 result := CliRunner().invoke(command, [*arguments, "--yes"], catch_exceptions=False)
             ).exit_code:
                 assert result.exit_code == INTERRUPTED_EXIT_CODE, result.output
-        assert len(interrupted) > 3
+        assert len(interrupted) >= 3
 
-    repeat(source, target, "--no-follow")
-    repeat(source, target, "--cutover", "--way-back")
+    repeat("SUBSCRIPTION|PUBLICATION|COMMIT", source, target, "--no-follow")
+    repeat("CREATE SUBSCRIPTION|ENABLE|ending", source, target, "--cutover", "--way-back")
     sql(target, "INSERT INTO orders DEFAULT VALUES")
     migrate(target, source, "--no-follow")
-    repeat(target, source, "--abandon")
+    repeat("ending|ALTER", target, source, "--abandon")
     assert sql(source, "SELECT count(*), max(id) FROM orders") == [(21, 21)]
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
 

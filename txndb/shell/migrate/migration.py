@@ -151,7 +151,9 @@ class Migration:
             advice = (
                 f"If the {self.target.side}'s server needs another URL for the {side}, give --{side}-address."
             )
-            raise MigrationError(str(error), advice) from None
+            raise MigrationError(
+                str(error), advice, "Repeat the command, or use --abandon to free the replication slot."
+            ) from None
 
     def stop(self) -> None:
         """End the replication for good, and remove everything from the source."""

@@ -15,14 +15,16 @@ from txndb.shell.migrate.display import Status, counted, status_line
 from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.migrate.migration import Migration, Phase
 from txndb.shell.migrate.publication import Publication
+from txndb.sql.replication.positions import LSNS_PER_S
 
 POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
 SAMPLES_MAX: Final = 100_000
-TXNDB_POSITIONS_PER_S: Final = 2048 * 1_000_000
-"""txndb's positions measure time (rule X6), whereas PostgreSQL's count bytes."""
-_COPYING: Final = """SELECT relid, tuples_processed FROM pg_stat_progress_copy
-    WHERE datname = current_database() AND command = 'COPY TO'"""
+_POSTGRES_COPYING: Final = """SELECT coalesce(sum(tuples_processed), 0) FROM pg_stat_progress_copy
+    WHERE datname = current_database() AND command = 'COPY FROM'"""
+_TXNDB_COPIED: Final = "SELECT rows_copied FROM txndb_internal.subscriptions WHERE name = %s"
+COPY_FRACTION_MAX: Final = 0.99
+"""The progress bar rests on estimated row counts, and must not look complete while it still runs."""
 
 
 class EndedElsewhereError(MigrationError):
@@ -44,20 +46,25 @@ def _polling(migration: Migration, status: Status) -> Iterator[int]:
 
 def wait_for_copy(migration: Migration) -> None:
     published = migration.publication.tables()
-    tables = {name: table for name, table in migration.source.tables().items() if name in published}
-    sizes = {name: max(1.0, table.estimated_rows) for name, table in tables.items()}
+    sizes = {
+        name: max(1.0, table.estimated_rows)
+        for name, table in migration.source.tables().items()
+        if name in published
+    }
     with status_line() as status:
         for _ in _polling(migration, status):
-            waiting = published - migration.copied_tables()
-            if not waiting:
+            copied = sizes.keys() & migration.copied_tables()
+            if len(copied) == len(sizes):
                 break
-            sent = {oid: count for oid, count in migration.source.rows(_COPYING)}
-            rows_left = sum(max(1.0, sizes[name] - sent.get(tables[name].oid, 0)) for name in waiting)
-            status.show(
-                f"Copying tables: {len(tables) - len(waiting)} of {len(tables)}",
-                1 - rows_left / sum(sizes.values()),
-            )
-    click.echo(f"Copied {counted(len(tables), 'table')}.")
+            if migration.target.is_txndb:
+                row_count = migration.target.value(_TXNDB_COPIED, migration.name) or 0
+            else:
+                row_count = sum(sizes[name] for name in copied) + int(
+                    migration.target.value(_POSTGRES_COPYING)
+                )
+            text = f"Copying: {len(copied)} of {counted(len(sizes), 'table')}, about {row_count:,.0f} rows"
+            status.show(text, min(COPY_FRACTION_MAX, row_count / sum(sizes.values())))
+    click.echo(f"Copied {counted(len(sizes), 'table')}.")
 
 
 class _Lag:
@@ -71,8 +78,8 @@ class _Lag:
     def describe(self, confirmed: int) -> str:
         current = self._publication.current_position()
         distance = max(0, current - confirmed)
-        if self._publication.database.is_txndb:
-            return f"lag {distance / TXNDB_POSITIONS_PER_S:.1f} s"
+        if self._publication.database.is_txndb:  # Its positions measure time (rule X6), not bytes.
+            return f"lag {distance / LSNS_PER_S:.1f} s"
         now_s = time.monotonic()
         self._samples.append((current, now_s))
         while self._samples and self._samples[0][0] <= confirmed:
