@@ -13,6 +13,7 @@ from typing import Final
 from txndb.errors import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
+from txndb.sqlstate import SqlState
 
 ACCOUNTS: Final = 6
 TABLES: Final = ("quiet", "accounts", "counter", "outbox", "loaded")
@@ -122,7 +123,7 @@ async def _run(host: SimHost, *statements: str) -> bool:
                 await connection.execute(statement)
             return True
     except TxndbError as error:
-        if error.code.startswith(("XX000", "42", "23")):
+        if error.code.startswith((SqlState.INTERNAL_ERROR, "42", "23")):
             raise
     finally:
         connection.close()

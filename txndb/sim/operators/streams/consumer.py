@@ -25,6 +25,7 @@ from txndb.sql.replication.positions import done_us, end_of
 from txndb.sql.session.modes import use_snapshot
 from txndb.sql.session.session import Session
 from txndb.sql.types.lsn import format_lsn, parse_lsn
+from txndb.sqlstate import SqlState
 
 WRITERS: Final = 3
 CONNECTION_US: Final = 60_000_000
@@ -36,7 +37,7 @@ TAKEOVER_SHARE: Final = 0.1
 NEVER: Final = 2**64
 _START: Final = "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names 'bank')"
 _CURRENT_LSN: Final = "SELECT pg_current_wal_lsn()::text"
-_WRONG_ERRORS: Final = ("XX000", "55000", "42", "22", "72")
+_WRONG_ERRORS: Final = (SqlState.INTERNAL_ERROR, SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "42", "22", "72")
 
 
 async def _read_tables(session: Session) -> Tables:
