@@ -103,6 +103,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/aged.py
 	$(BIN)/python bench/everyday.py
 	$(BIN)/python bench/replication.py
+	$(BIN)/python bench/subscriptions.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/overload.py
 	$(BIN)/python bench/overload.py --nodes 3

@@ -26,7 +26,16 @@ from typing import Final
 import click
 import msgspec
 
-from txndb.sim.options import JOB, LATE_WRITE, SHARD, SQL_WORKLOADS, STREAM, WORKLOADS, WorldOptions
+from txndb.sim.options import (
+    JOB,
+    LATE_WRITE,
+    SHARD,
+    SQL_WORKLOADS,
+    STREAM,
+    SUBSCRIPTION,
+    WORKLOADS,
+    WorldOptions,
+)
 from txndb.sim.overload import overloaded
 from txndb.sim.run import Request, commit, run_seed
 from txndb.sim.world import Report
@@ -74,6 +83,7 @@ class Canary(msgspec.Struct, frozen=True):
         """Return whether a run with these options can exercise the rule."""
         drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
         drawn.update(OVERLOAD if overloaded(options.seed) else ())
+        drawn.update([SUBSCRIPTION] if options.subscribes else ())
         drawn.update([STREAM] if options.streams else ())
         return (
             (not self.faults or not drawn.isdisjoint(self.faults))
@@ -156,6 +166,11 @@ CANARIES: Final = tuple(
         ("X15", "a slot's snapshot is later than its first position", (), (STREAM,)),
         ("X16", "a slot does not hold back garbage collection", (), (STREAM,)),
         ("X17", "a slot can have two readers", (), (STREAM,)),
+        ("X19", "a subscription commits without checking its progress row", (), (SUBSCRIPTION,)),
+        ("X20", "a subscription confirms what it has only received", (), (SUBSCRIPTION,)),
+        ("X21", "a subscription splits a transaction", (), (SUBSCRIPTION,)),
+        ("X22", "commits that a table's copy contains are applied again", (), (SUBSCRIPTION,)),
+        ("X23", "an unchanged large value becomes NULL", (), (SUBSCRIPTION,)),
         ("R1", "commits continue while a split is being proposed", SPLIT, (), False, ("C1",)),
         ("R3", "a commit's spans are not checked against its lock token", (), LOCKING, False, ("K1",)),
         ("R4", "after a split, the half without writes stays prepared", ("split_prepared",)),
@@ -281,6 +296,7 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
 
 
 CHECK_MESSAGES = (
+    ("] subscription: ", "the reader of a subscriber"),
     ("] stream: ", "the consumer of a slot"),
     ("election safety", "Raft's election safety"),
     ("state machine safety", "Raft's state machine safety"),

@@ -109,6 +109,8 @@ SHARD_SHARE: Final = 0.12
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
+SUBSCRIPTION: Final = "subscription"
+SUBSCRIPTION_SHARE: Final = 0.08
 STREAM: Final = "stream"
 STREAM_SHARE: Final = 0.15
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
@@ -268,6 +270,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The memory of one statement and of one transaction, or 0 for the defaults."""
     reader_yield_ms: int = 0
     """The clients' value of `txndb.reader_yield_after`."""
+    subscribes: bool = False
+    """Whether one more database subscribes to another."""
     streams: bool = False
     """Whether a second bank runs beside the workload, and is rebuilt from a replication slot."""
 
@@ -344,7 +348,7 @@ def draw_options(
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
     options = _with_rare(options, used) if rare else options
-    options = _with_stream(options) if sql and DATABASE in allowed else options
+    options = _with_subscription(_with_stream(options)) if sql and DATABASE in allowed else options
     return _with_regions(options, used) if sql else options
 
 
@@ -393,6 +397,15 @@ def _with_stream(options: WorldOptions) -> WorldOptions:
     is_possible = options.first_version >= Since.LOGICAL_REPLICATION and options.real_time_holds
     return msgspec.structs.replace(
         options, streams=is_possible and derive(options.seed, "options/stream").random() < STREAM_SHARE
+    )
+
+
+def _with_subscription(options: WorldOptions) -> WorldOptions:
+    """Add a subscription to some runs that can have a slot, and in which no other action controls the jobs."""
+    is_possible = options.first_version >= Since.LOGICAL_REPLICATION and options.real_time_holds
+    is_drawn = derive(options.seed, "options/subscription").random() < SUBSCRIPTION_SHARE
+    return msgspec.structs.replace(
+        options, subscribes=is_possible and is_drawn and JOB not in options.database_kinds
     )
 
 

@@ -335,6 +335,7 @@ class World:
         await self._require_progress()
         self._stopping = True
         await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients are still waiting")
+        await self.operator.settle()
         self._enter("rest")
         await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._enter("verdict")

@@ -30,6 +30,7 @@ from txndb.sim.broken import (
     sql,
     stores,
     streams,
+    subscriptions,
     txn,
     wires,
     yielding,
@@ -52,6 +53,7 @@ _PARTS: Final = (
     routes,
     placement,
     jobs,
+    subscriptions,
     streams,
 )
 BROKEN: Final[dict[str, list[Variant]]] = {}

@@ -24,6 +24,8 @@ from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
+from txndb.sim.machine.publisher import PublisherConnection
+from txndb.sim.machine.sockets import Endpoint, Listener, host_name_of
 from txndb.sim.watchers.attempts import WatchedNode
 from txndb.sim.watchers.log_size import LogSizeWatch
 from txndb.sim.watchers.moments import PollSchedule
@@ -62,6 +64,11 @@ class NodeCore:
     async def start(self, join: list[str], advertise: str) -> None:
         self.node.spawn(self._stop_when_retired(), "retirement")
         await self.node.start(join, advertise)
+        host = self._env.host
+        host.shared.sockets.listeners[host_name_of(host.machine)] = Listener(
+            Endpoint(host.machine, self._env.incarnation),
+            lambda send: PublisherConnection(self.node, send).on_data,
+        )
 
     async def _stop_when_retired(self) -> None:
         await self.node.retired.wait()

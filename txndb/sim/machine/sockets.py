@@ -1,4 +1,4 @@
-"""Simulated TCP connections from a node to the pgwire server of another, as subscriptions make them.
+"""Simulated TCP connections from a node to another node's SQL port, as subscriptions make them.
 
 Data arrives in order, with the delays of the network between the two machines, and waits while their link is blocked.
 When either process ends, the data in flight is lost and the other side sees the end of the stream.
@@ -61,57 +61,21 @@ class _Direction:
             self._target.call_soon(self._deliver, self._in_flight.popleft())
 
 
-class _ServerTransport(asyncio.Transport):
-    """The server's end of a connection, whose buffers are unbounded."""
-
-    def __init__(self, to_client: _Direction, rewrite: Callable[[bytes], bytes]) -> None:
-        super().__init__({"peername": ("127.0.0.1", 0)})
-        self._to_client = to_client
-        self._rewrite = rewrite
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        if data:
-            self._to_client.send(self._rewrite(bytes(data)))
-
-    def is_closing(self) -> bool:
-        return self._to_client.is_ended
-
-    def close(self) -> None:
-        self._to_client.send(b"")
-
-    def abort(self) -> None:
-        self._to_client.reset()
-
-    def pause_reading(self) -> None:
-        """Do nothing, because a subscriber sends little."""
-
-    def resume_reading(self) -> None:
-        """Do nothing, because reading never pauses."""
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Do nothing, because all data is accepted at once."""
-
-
 class SimSocket:
     """The client's end of a connection. See `txndb.cluster.environment.OutgoingSocket`."""
 
     def __init__(self, sockets: Sockets, network: Network, client: Endpoint, server: Listener) -> None:
         self._sockets = sockets
-        self._protocol = server.accept()
         self._received: asyncio.Queue[bytes] = asyncio.Queue()
-        self._to_server = _Direction(network, client, server.endpoint, self._arrive_at_server)
+        self._to_server = _Direction(network, client, server.endpoint, server.accept(self._transmit))
         self._to_client = _Direction(network, server.endpoint, client, self._received.put_nowait)
         self._watches = [
             (end.process, end.process.watch_death(self.reset)) for end in (client, server.endpoint)
         ]
-        transport = _ServerTransport(self._to_client, sockets.rewrite)
-        server.endpoint.process.call_soon(self._protocol.connection_made, transport)
 
-    def _arrive_at_server(self, data: bytes) -> None:
-        if data:
-            self._protocol.data_received(data)
-        else:
-            self._protocol.connection_lost(None)
+    def _transmit(self, messages: list[bytes]) -> None:
+        for message in messages:
+            self._to_client.send(self._sockets.rewrite(message))
 
     async def receive(self) -> bytes:
         return await self._received.get()
@@ -136,7 +100,8 @@ class SimSocket:
 
 class Listener(NamedTuple):
     endpoint: Endpoint
-    accept: Callable[[], asyncio.Protocol]
+    accept: Callable[[Callable[[list[bytes]], None]], Callable[[bytes], None]]
+    """Takes the function that sends messages to a new client, and returns the one that handles its data."""
 
 
 class Sockets:

@@ -35,7 +35,8 @@ from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
 from txndb.sim.operators.streams.consumer import StreamActor
-from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, WorldOptions
+from txndb.sim.operators.subscriber import Subscriber
+from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, SUBSCRIPTION, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -71,6 +72,7 @@ class Operator:
         self._stream = (
             StreamActor(hosts, derive(options.seed, STREAM), trace, problem) if options.streams else None
         )
+        self._subscriber = Subscriber(hosts, derive(options.seed, SUBSCRIPTION), trace, problem)
         self._hosts = hosts
         self._options = options
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
@@ -113,6 +115,8 @@ class Operator:
             await self._late.set_up(client)
         if self._stream is not None:
             await self._stream.set_up(client)
+        if self._options.subscribes:
+            await self._subscriber.set_up()
 
     async def run(self) -> None:
         """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still
@@ -120,6 +124,8 @@ class Operator:
         """
         for number, work in enumerate(self._stream.activities() if self._stream else ()):
             self._busy[f"{STREAM} {number}"] = asyncio.get_running_loop().create_task(work)
+        for number, work in enumerate(self._subscriber.activities() if self._options.subscribes else ()):
+            self._busy[f"{SUBSCRIPTION} {number}"] = asyncio.get_running_loop().create_task(work)
         try:
             while True:
                 act = await self._schedule.next()
@@ -140,6 +146,11 @@ class Operator:
         for done in await asyncio.gather(*self._busy.values(), return_exceptions=True):
             if isinstance(done, Exception):
                 raise done
+
+    async def settle(self) -> None:
+        """Check and end the work that would keep the healed cluster from coming to rest."""
+        if self._options.subscribes:
+            await self._subscriber.check_and_drop()
 
     async def check(self, client: Client) -> list[str]:
         """Return the problems with the results of the operator's actions, once the cluster is idle."""

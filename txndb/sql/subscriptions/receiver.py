@@ -159,7 +159,7 @@ class Receiver:
                 if self._open is not None:
                     raise ProtocolError("a transaction begins inside another")
                 age_us = max(0, sent_us - message.commit_time_us)
-                self._open = SourceTransaction(message.commit_lsn, self._wall_us() - age_us)
+                self._open = SourceTransaction(message.commit_lsn, max(1, self._wall_us() - age_us))
             case Commit():
                 self._on_commit(message)
             case Relation():

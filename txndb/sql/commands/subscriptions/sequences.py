@@ -10,7 +10,6 @@ from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, Subscription
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.subscriptions.tables import schema_name_of
-from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import Publisher, quote_name
 from txndb.sql.subscriptions.state import (
@@ -24,8 +23,8 @@ def _next_value(sequence: SequenceDesc, last_value: int, is_called: bool) -> int
     return last_value + sequence.increment * is_called
 
 
-async def _newest_catalog(session: Session, block: Block | None) -> Catalog:
-    async with session.context.using_newest_catalog(block) as catalog:
+async def _newest_catalog(session: Session) -> Catalog:
+    async with session.context.using_newest_catalog(None) as catalog:
         return catalog.tracking(None)
 
 
@@ -35,7 +34,7 @@ async def refresh_sequences(session: Session, publisher: Publisher) -> None:
     One that is ahead keeps its value, because local rows may use it. It is set anyway, to recall the cached blocks.
     """
     database_id = session.context.info.database_id
-    catalog = await _newest_catalog(session, None)
+    catalog = await _newest_catalog(session)
     for schema_name, name in await publisher.sequences():
         schema = catalog.schema(schema_name, database_id)
         sequence = None if schema is None else catalog.relation(database_id, name, schema.id)
@@ -60,9 +59,10 @@ def _numbered_columns(catalog: Catalog, table: TableDesc) -> Iterator[tuple[Colu
                     yield column, sequence
 
 
-async def warn_about_sequences(session: Session, block: Block | None, subscription: SubscriptionDesc) -> None:
-    catalog = await _newest_catalog(session, block)
-    view = session.services.kv.snapshot() if block is None else block.write_txn("DDL").unlocked_view()
+async def warn_about_sequences(session: Session, subscription: SubscriptionDesc) -> None:
+    """Warn of sequences that would repeat a value. This reads snapshots, so that it waits for no writer."""
+    catalog = await _newest_catalog(session)
+    view = session.services.kv.snapshot()
     for table in map(catalog.by_id, await JobState(subscription.job_number).read_members(view)):
         if not isinstance(table, TableDesc) or table.has_lost_data:
             continue
@@ -70,7 +70,7 @@ async def warn_about_sequences(session: Session, block: Block | None, subscripti
         for column, sequence in _numbered_columns(catalog, table):
             extreme = "max" if sequence.increment > 0 else "min"
             query = f"SELECT pg_catalog.{extreme}({quote_name(column.name)}) FROM {source}"
-            ((used,),) = (await session.run_text(query, block)).rows
+            ((used,),) = (await session.run_text(query, None)).rows
             (counter,) = await session.services.sequences.read([sequence])
             next_value = _next_value(sequence, counter.last_value, counter.is_called)
             if used is not None and (used - next_value) * sequence.increment >= 0:

@@ -232,7 +232,7 @@ async def alter_subscription(
     else:
         subscription = await run_ddl_step(session, block, partial(_alter, session, node, options))
         if action == SubscriptionAction.DISABLE:
-            await warn_about_sequences(session, block, subscription)
+            await warn_about_sequences(session, subscription)
     return Result("ALTER SUBSCRIPTION")
 
 
@@ -315,7 +315,7 @@ async def drop_subscription(
         except PublisherError as error:
             error.hint = _DETACH_HINT
             raise
-    await warn_about_sequences(session, block, subscription)
+    await warn_about_sequences(session, subscription)
     await run_ddl_step(session, block, partial(remove, session, subscription))
     return Result("DROP SUBSCRIPTION")
 

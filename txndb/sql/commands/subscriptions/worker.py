@@ -191,14 +191,14 @@ class Worker:
         """Make sure that the slot still has every commit from the stored position on (rule X20)."""
         progress = self._checkpoint.progress
         system_id = await publisher.system_id()
+        if system_id != progress.system_id and not progress.has_new_slot:
+            raise other_system(subscription, _NEW_SLOT_HINT)
         confirmed_lsn = await publisher.confirmed_lsn(subscription.slot_name)
         slot = f'replication slot "{subscription.slot_name}"'
         if not confirmed_lsn:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f"{slot} does not exist on the publisher")
         if progress.has_new_slot:
             await self._accept_slot(system_id, confirmed_lsn)
-        elif system_id != progress.system_id:
-            raise other_system(subscription, _NEW_SLOT_HINT)
         elif confirmed_lsn > progress.lsn:
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,

@@ -28,9 +28,9 @@ from txndb.sql.commands.subscriptions.ownership import as_owner
 from txndb.sql.commands.subscriptions.target import Target
 from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.constraint_queue import run_after_checks
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
-from txndb.sql.executor.modify.state import RelationState
+from txndb.sql.executor.modify.state import ROW_WORK, RelationState
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
@@ -86,6 +86,7 @@ class TableWriter:
             for run in runs:
                 self._current = [change.message for change in run]
                 await self._write_run(run)
+                await self._x.yield_to_loop(ROW_WORK * len(run))
             widest_bytes = target.finder(target.root).widest_bytes
             rows_max = PREFETCHED_ROWS_MAX if len(runs) > 2 else CHANGED_AT_ONCE
             target.run_rows = min(2 * target.run_rows, rows_max, 1 + RUN_BYTES // (1 + widest_bytes))
@@ -120,6 +121,7 @@ class TableWriter:
             for change in run:
                 self._current = (change.message,)
                 await self._modify_one(change)
+                await self._x.yield_to_loop(REQUEST_ROWS)
         else:
             probes = [target.probe(target.root, change.identity) for change in run]
             keys, matches = await target.finder(target.root).find(probes, self._x)
@@ -136,6 +138,7 @@ class TableWriter:
         if target.fires_triggers:
             for row in rows:
                 await self._insert_one(row)
+                await x.yield_to_loop(REQUEST_ROWS)
         elif target.router is None:
             await target.root.insert(rows, x)
         else:

@@ -1,0 +1,177 @@
+"""A real node that subscribes to PostgreSQL, and to itself over TLS."""
+
+from contextlib import ExitStack
+from itertools import count
+
+import psycopg
+import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from tests.support.sql.dumps import run
+from tests.support.waiting import wait_until
+from txndb.testing.cluster import free_port
+from txndb.tools.keyring import Keyring
+from txndb.tools.localcluster import LocalNode
+
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, postgres_url):
+    directory = tmp_path_factory.mktemp("subscriber")
+    address = f"127.0.0.1:{free_port()}"
+    options = ["--publishers", f"{address},127.0.0.1:{conninfo_to_dict(postgres_url)['port']}"]
+    options += ["--limit", "message_bytes=1MB", "--limit", "write_buffer_bytes=256kB"]
+    node = LocalNode(1, directory / "node", options, sql=address, keyring=Keyring(directory / "keys"))
+    node.spawn()
+    try:
+        node.wait_ready()
+        yield node
+    finally:
+        node.kill()
+
+
+@pytest.fixture
+def sides(node, postgres_url):
+    """Connections to a new database of PostgreSQL, and to one of txndb."""
+    name = f"subscribed_{next(NUMBERS)}"
+    with ExitStack() as stack:
+        connections = []
+        for url in (postgres_url, node.url):
+            with psycopg.connect(url, autocommit=True) as admin:
+                admin.execute(f"CREATE DATABASE {name}")
+            connections.append(stack.enter_context(psycopg.connect(url, dbname=name, autocommit=True)))
+            connections[-1].execute("CREATE TABLE marker (n int)")
+        yield connections
+        connections[1].execute("DROP SUBSCRIPTION IF EXISTS s")
+
+
+def status(sub, columns):
+    return sub.execute(f"SELECT {columns} FROM txndb_internal.subscriptions").fetchone()
+
+
+def catch_up(pub, sub):
+    number = next(NUMBERS)
+    pub.execute(f"INSERT INTO marker VALUES ({number})")
+    wait_until(
+        lambda: status(sub, f"error IS NOT NULL OR tables_copied = tables AND {number} IN (TABLE marker)")[0]
+    )
+    assert status(sub, "error, error_detail") == (None, None)
+
+
+def subscribe(pub, sub, tables="ALL TABLES"):
+    pub.execute(f"CREATE PUBLICATION p FOR {tables}")
+    url = f"postgresql://root:sesame@127.0.0.1:{pub.info.port}/{pub.info.dbname}"
+    sub.execute(f"CREATE SUBSCRIPTION s CONNECTION '{url}' PUBLICATION p")
+    catch_up(pub, sub)
+
+
+def contents(side, source="t"):
+    return sorted(side.execute(f"SELECT r::text FROM {source} r"))
+
+
+FULL = "ALTER TABLE t REPLICA IDENTITY FULL"
+DUPLICATES = """INSERT INTO t VALUES (1, NULL), (1, NULL), (1, NULL), (2, 1.0), (2, 1.00), (NULL, 3);
+    UPDATE t SET v = 7 WHERE ctid = '(0,1)'; UPDATE t SET v = 8 WHERE v = 7;
+    DELETE FROM t WHERE ctid IN ('(0,2)', '(0,5)') OR k IS NULL"""
+SWAPS = """INSERT INTO t VALUES (1, 1), (2, 2); UPDATE t SET v = 0 WHERE k = 1; UPDATE t SET v = 1 WHERE k = 2;
+    UPDATE t SET v = 2 WHERE k = 1; UPDATE t SET k = 3 WHERE k = 1; UPDATE t SET k = 1 WHERE k = 2;
+    UPDATE t SET v = v + 10; INSERT INTO t VALUES (2, 0), (4, 1); DELETE FROM t WHERE k = 3;
+    INSERT INTO t VALUES (5, 12)"""
+CASES = {
+    "unchanged large value": (
+        "(k int PRIMARY KEY, v text)",
+        "INSERT INTO t SELECT 1, string_agg(md5(g::text), '') FROM generate_series(1, 999) g; UPDATE t SET k = 2",
+    ),
+    "duplicates": (f"(k int, v numeric); {FULL}", DUPLICATES),
+    "duplicates with an index": (f"(k int, v numeric); CREATE INDEX ON t (k); {FULL}", DUPLICATES),
+    "unique values": ("(k int PRIMARY KEY, v int UNIQUE)", SWAPS),
+    "expression index": ("(k int PRIMARY KEY, v int); CREATE UNIQUE INDEX ON t (abs(v)) WHERE v <> 2", SWAPS),
+    "exclusion constraint": ("(k int PRIMARY KEY, v int, EXCLUDE (v WITH =))", SWAPS),
+    "truncate after deferrable checks": (
+        "(k int PRIMARY KEY, v int UNIQUE DEFERRABLE)",
+        "INSERT INTO t VALUES (1, 1), (2, 2); UPDATE t SET v = 3 - v; TRUNCATE t; INSERT INTO t VALUES (1, 5)",
+    ),
+    "spilled transaction": (
+        "(k int PRIMARY KEY, v text)",
+        "INSERT INTO t SELECT generate_series(1, 2000), repeat('x', 500); UPDATE t SET k = -k WHERE k < 999",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_transaction_gives_the_same_rows(sides, case):
+    pub, sub = sides
+    definition, changes = CASES[case]
+    for side in sides:
+        side.execute(f"CREATE TABLE t {definition}")
+    subscribe(pub, sub)
+    pub.execute(changes)
+    catch_up(pub, sub)
+    assert contents(sub) == contents(pub)
+
+
+@pytest.mark.parametrize("key", ["k", "v"])
+def test_filtered_rows_and_columns_are_routed_to_local_partitions(sides, key):
+    pub, sub = sides
+    pub.execute("CREATE TABLE t (k int PRIMARY KEY, v int, secret int); INSERT INTO t VALUES (9, 9), (-1, 7)")
+    sub.execute(f"""CREATE TABLE t (own text DEFAULT 'own', v bigint, k int) PARTITION BY LIST ({key});
+        CREATE TABLE one (k int, own text, v bigint); ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1);
+        CREATE TABLE rest PARTITION OF t DEFAULT""")
+    subscribe(pub, sub, "TABLE marker, t (k, v) WHERE (k > 0)")
+    pub.execute(SWAPS)
+    catch_up(pub, sub)
+    assert contents(sub) == contents(pub, "(SELECT 'own', v, k FROM t WHERE k > 0)")
+
+
+def test_oversized_message_stops_the_subscription_and_can_be_skipped(sides):
+    pub, sub = sides
+    for side in sides:
+        side.execute("CREATE TABLE t (v text)")
+    subscribe(pub, sub)
+    pub.execute("INSERT INTO t VALUES ('before'), (repeat('x', 2000000))")
+    pub.execute("INSERT INTO t VALUES ('after')")
+    wait_until(lambda: status(sub, "error_code") == ("54000",))
+    sub.execute(f"ALTER SUBSCRIPTION s SKIP (lsn = '{status(sub, 'error_lsn')[0]}')")
+    wait_until(lambda: contents(sub))
+    assert contents(sub) == [("(after)",)]
+
+
+def test_psql_and_pg_dump_show_a_subscription_without_its_password(sides, node):
+    pub, sub = sides
+    subscribe(pub, sub)
+    url = make_conninfo(node.url, dbname=sub.info.dbname)
+    connection = f"host=127.0.0.1 port={pub.info.port} dbname={pub.info.dbname} user=root"
+    assert run("psql", url, "-XAtc", r"\dRs+").decode() == f"s|root|t|{{p}}|f|f|d|f|on|{connection}|0/0\n"
+    (statement,) = [
+        line for line in run("pg_dump", url).decode().splitlines() if "CREATE SUBSCRIPTION" in line
+    ]
+    sub.execute("DROP SUBSCRIPTION s")
+    sub.execute(statement)
+    assert sub.execute("SELECT subconninfo FROM pg_subscription").fetchall() == [(connection,)]
+
+
+def test_connection_checks_destination_certificate_password_and_system(sides, node, tmp_path):
+    pub, sub = sides
+    subscribe(pub, sub)
+    sub.execute("CREATE ROLE reader LOGIN REPLICATION PASSWORD 'sésame'")
+    own = conninfo_to_dict(node.url)
+    good = f"host=127.0.0.1 port={own['port']} dbname=postgres user=reader password=sésame sslmode=verify-ca"
+    good += f" channel_binding=require sslrootcert={own['sslrootcert']}"
+    for change, message in {
+        "password=wrong": "password authentication failed",
+        f"sslrootcert={Keyring(tmp_path).parameters['sslrootcert']}": "certificate verify failed",
+        "sslmode=verify-full host=other hostaddr=127.0.0.1": "Hostname mismatch",
+        f"port={pub.info.port}": "the server has no TLS",
+        f"port={node.info.http.rpartition(':')[2]}": "may not connect",
+    }.items():
+        with pytest.raises(psycopg.Error, match=message):
+            sub.execute(f"CREATE SUBSCRIPTION other CONNECTION '{good} {change}' PUBLICATION p")
+    sub.execute(f"ALTER SUBSCRIPTION s CONNECTION '{good}'")
+    wait_until(lambda: status(sub, "error")[0])
+    assert "another system identifier" in status(sub, "error")[0]
+    with pytest.raises(psycopg.Error, match="another system identifier"):
+        sub.execute("DROP SUBSCRIPTION s")
+    sub.execute(
+        f"ALTER SUBSCRIPTION s CONNECTION 'postgres://root@127.0.0.1:{pub.info.port}/{pub.info.dbname}'"
+    )

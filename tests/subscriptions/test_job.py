@@ -1,0 +1,232 @@
+"""Subscriptions between two databases of a simulated cluster."""
+
+from contextlib import closing
+
+import pytest
+
+from txndb.client import Error
+from txndb.sql.commands.subscriptions import table_copy
+from txndb.sql.jobs import claims
+from txndb.testing.world import SimulatedCluster
+
+CREATE = (
+    "CREATE SUBSCRIPTION s CONNECTION 'host=node1 dbname=postgres user=root password=sesame' PUBLICATION p"
+)
+
+
+class Pair:
+    def __init__(self, world):
+        self.world = world
+        self.notices = []
+
+    def sub(self, sql, database="defaultdb"):
+        with closing(self.world.connect(database=database, autocommit=True)) as connection:
+            cursor = connection.execute(sql)
+            self.notices = list(connection.notices)
+            return cursor.fetchall() if cursor.description else None
+
+    def pub(self, sql):
+        return self.sub(sql, "postgres")
+
+    def both(self, sql):
+        self.pub(sql)
+        self.sub(sql)
+
+    def refusal(self, sql):
+        with pytest.raises(Error) as caught:
+            self.sub(sql)
+        return caught.value.sqlstate
+
+    def status(self, columns):
+        return self.sub(f"SELECT {columns} FROM txndb_internal.subscriptions")[0]
+
+    def until(self, condition, step_s=0.25):
+        for _ in range(200):
+            if self.status(condition)[0]:
+                return
+            self.world.wait(step_s)
+        pytest.fail(str(self.status("*")))
+
+    def catch_up(self):
+        self.until(f"applied_lsn >= '{self.pub('SELECT pg_current_wal_lsn()::text')[0][0]}'")
+
+    def subscribe(self):
+        self.sub(CREATE)
+        self.until("state = 'streaming'")
+
+    def assert_same(self, table):
+        self.catch_up()
+        query = f"SELECT r::text FROM {table} r ORDER BY 1"
+        assert self.sub(query) == self.pub(query)
+
+
+@pytest.fixture
+def pair():
+    with SimulatedCluster(nodes=1) as world:
+        pair = Pair(world)
+        pair.both("CREATE TABLE t (k serial PRIMARY KEY, v int)")
+        pair.pub("CREATE PUBLICATION p FOR ALL TABLES")
+        yield pair
+
+
+def test_conflict_stops_at_its_transaction_until_it_is_skipped(pair):
+    pair.subscribe()
+    pair.sub(
+        "ALTER SUBSCRIPTION s DISABLE; ALTER SUBSCRIPTION s SET (disable_on_error); INSERT INTO t VALUES (3, 0)"
+    )
+    for values in ("(1, 1)", "(2, 1), (3, 1)", "(4, 1)"):
+        pair.pub(f"INSERT INTO t VALUES {values}")
+    pair.sub("ALTER SUBSCRIPTION s ENABLE")
+    pair.until("NOT enabled")
+    assert pair.status("error_code, error_table, error_key") == ("23505", "public.t", "(k)=(3)")
+    assert pair.sub("TABLE t") == [(1, 1), (3, 0)]
+    assert pair.sub("SELECT apply_error_count FROM pg_stat_subscription_stats") == [(1,)]
+    assert pair.refusal("ALTER SUBSCRIPTION s SKIP (lsn = '0/1')") == "22023"
+    pair.sub(
+        f"ALTER SUBSCRIPTION s SKIP (lsn = '{pair.status('error_lsn::text')[0]}'); ALTER SUBSCRIPTION s ENABLE"
+    )
+    pair.pub("UPDATE t SET v = 5 WHERE k = 2")
+    pair.pub("DELETE FROM t WHERE k = 2")
+    pair.until("error IS NULL AND missing_updates = 1 AND missing_deletes = 1 AND lag_seconds = 0")
+    assert pair.sub("TABLE t") == [(1, 1), (3, 0), (4, 1)]
+    assert pair.sub("SELECT subskiplsn::text FROM pg_subscription") == [("0/0",)]
+
+
+def test_missing_column_is_retried_until_it_is_added(pair):
+    pair.subscribe()
+    pair.pub("ALTER TABLE t ADD w int; INSERT INTO t VALUES (1, 1, 1)")
+    pair.until("error_code = '55000' AND error_table = 'public.t' AND lag_seconds > 3")
+    pair.sub("ALTER TABLE t ADD w int")
+    pair.assert_same("t")
+
+
+def test_recreated_slot_is_refused_until_it_is_accepted(pair):
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s DISABLE")
+    pair.until("NOT (SELECT active FROM pg_replication_slots)")
+    pair.pub("SELECT pg_drop_replication_slot('s')")
+    pair.pub("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+    pair.sub("ALTER SUBSCRIPTION s ENABLE")
+    pair.until("error LIKE '%is ahead of the subscription'")
+    pair.sub("ALTER SUBSCRIPTION s SET (slot_name = 's')")
+    pair.until("state = 'streaming'")
+
+
+def test_interrupted_copy_shows_no_rows_and_starts_again(pair, monkeypatch):
+    monkeypatch.setattr(table_copy, "TRANSACTION_ROWS", 10)
+    monkeypatch.setattr(claims, "RUNS_MAX", 1)
+    pair.both("CREATE TABLE wide (body text)")
+    pair.pub("INSERT INTO wide SELECT repeat('x', 1000) || generate_series(1, 300)")
+    pair.sub(CREATE)
+    pair.until("(SELECT n_tup_ins > 0 FROM pg_stat_user_tables WHERE relname = 'wide')", step_s=0.001)
+    assert pair.sub("TABLE wide") == []
+    pair.world.restart(1)
+    pair.assert_same("wide")
+    assert pair.status("tables_copied, rows_copied") == (2, 300)
+
+
+def test_disable_does_not_wait_for_a_blocked_transaction(pair):
+    pair.subscribe()
+    with closing(pair.world.connect()) as holder:
+        holder.execute("INSERT INTO t VALUES (1, 0)")
+        pair.pub("INSERT INTO t VALUES (1, 1)")
+        pair.until("held_back_by = 'locking rows of table public.t'")
+        pair.sub("SET lock_timeout = 100; ALTER SUBSCRIPTION s DISABLE")
+    pair.world.wait(2)
+    assert pair.sub("TABLE t") == []
+
+
+def test_truncate_spares_a_referencing_table_that_was_copied_later(pair):
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s DISABLE")
+    pair.both("CREATE TABLE child (k int REFERENCES t)")
+    pair.pub("INSERT INTO t VALUES (9, 9)")
+    pair.pub("TRUNCATE t, child; INSERT INTO t VALUES (1, 1); INSERT INTO child VALUES (1)")
+    pair.sub("ALTER SUBSCRIPTION s REFRESH PUBLICATION")
+    pair.sub("ALTER SUBSCRIPTION s ENABLE")
+    pair.assert_same("(t FULL JOIN child USING (k))")
+
+
+def test_transactions_on_a_published_table_are_not_combined(pair):
+    pair.pub("INSERT INTO t VALUES (1, 0)")
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s DISABLE; CREATE PUBLICATION onward FOR TABLE t")
+    pair.sub("SELECT pg_create_logical_replication_slot('onward', 'test_decoding')")
+    for _ in range(5):
+        pair.pub("UPDATE t SET v = v + 1")
+    pair.sub("ALTER SUBSCRIPTION s ENABLE")
+    pair.catch_up()
+    assert pair.sub(
+        "SELECT count(*) FROM pg_logical_slot_get_changes('onward', NULL, NULL) WHERE data ~ 'UPDATE'"
+    ) == [(5,)]
+
+
+def test_triggers_run_as_the_table_owner_with_an_empty_search_path(pair):
+    pair.pub("INSERT INTO t VALUES (1, 1)")
+    pair.sub("""
+        CREATE ROLE ann; CREATE TABLE log (event text, who text, path text); GRANT ALL ON log TO ann;
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO public.log VALUES (TG_WHEN || ' ' || TG_OP, current_user, current_schemas(false));
+            SET search_path = public;
+            RETURN CASE WHEN TG_OP = 'DELETE' THEN OLD ELSE NEW END; END $$;
+        CREATE TRIGGER a BEFORE INSERT OR UPDATE OR DELETE ON t FOR EACH ROW EXECUTE FUNCTION note();
+        CREATE CONSTRAINT TRIGGER b AFTER UPDATE ON t DEFERRABLE FOR EACH ROW EXECUTE FUNCTION note();
+        CREATE TRIGGER c AFTER TRUNCATE OR UPDATE ON t EXECUTE FUNCTION note();
+        CREATE TRIGGER silent AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION note();
+        ALTER TABLE t ENABLE REPLICA TRIGGER a, ENABLE ALWAYS TRIGGER b, ENABLE ALWAYS TRIGGER c;
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; ALTER TABLE t OWNER TO ann""")
+    pair.subscribe()
+    for statement in ("UPDATE t SET v = 2", "DELETE FROM t", "TRUNCATE t"):
+        pair.pub(statement)
+    pair.assert_same("t")
+    events = ["BEFORE INSERT", "BEFORE UPDATE", "AFTER UPDATE", "BEFORE DELETE", "AFTER TRUNCATE"]
+    assert pair.sub("TABLE log") == [(event, "ann", "{}") for event in events]
+
+
+def test_sequences_are_reported_as_behind_until_they_are_refreshed(pair):
+    pair.pub("INSERT INTO t (v) VALUES (1), (2)")
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s DISABLE")
+    assert "is behind column" in str(pair.notices)
+    pair.sub("ALTER SUBSCRIPTION s REFRESH SEQUENCES")
+    pair.sub("DROP SUBSCRIPTION s")
+    assert "is behind column" not in str(pair.notices)
+    assert pair.sub("INSERT INTO t (v) VALUES (3) RETURNING k") == [(3,)]
+    assert pair.pub("TABLE pg_replication_slots") == []
+
+
+def test_restored_subscription_neither_consumes_nor_drops_the_slot(pair):
+    pair.subscribe()
+    pair.sub("BACKUP DATABASE defaultdb INTO 'place'")
+    pair.sub("RESTORE DATABASE defaultdb FROM 'place' WITH new_db_name = 'restored'")
+    assert pair.sub("SELECT subenabled, subslotname FROM pg_subscription ORDER BY 1") == [
+        (False, None),
+        (True, "s"),
+    ]
+    assert pair.refusal("DROP DATABASE restored") == "55006"
+    pair.sub("DROP SUBSCRIPTION s", "restored")
+    pair.pub("INSERT INTO t VALUES (1, 1)")
+    pair.assert_same("t")
+    assert "sesame" not in str([pair.sub("TABLE pg_subscription"), pair.sub("SHOW JOBS"), pair.world.story])
+
+
+def test_refused_statements_leave_the_subscription_and_slots_as_they_were(pair):
+    pair.sub("INSERT INTO t VALUES (1, 1); CREATE ROLE ann; CREATE ROLE boss SUPERUSER")
+    assert pair.refusal(CREATE) == "55000"
+    assert pair.refusal(f"SET ROLE ann; {CREATE}") == "42501"
+    for option in ("binary", "streaming", "two_phase", "synchronous_commit = off"):
+        assert pair.refusal(f"{CREATE} WITH ({option})") == "0A000"
+    assert pair.sub("TABLE pg_subscription") == pair.pub("TABLE pg_replication_slots") == []
+    pair.sub(f"{CREATE} WITH (copy_data = false)")
+    assert pair.refusal(CREATE.replace(" s ", " other ") + " WITH (slot_name = s)") == "42710"
+    assert pair.refusal(f"CANCEL JOB {pair.status('job_id')[0]}") == "42809"
+    assert pair.refusal("ALTER SUBSCRIPTION s OWNER TO ann") == "42501"
+    pair.sub(
+        "ALTER SUBSCRIPTION s OWNER TO boss; ALTER SUBSCRIPTION s CONNECTION 'host=node9 user=root'; DROP TABLE t"
+    )
+    assert [pair.refusal(f"DROP {what}") for what in ("ROLE boss", "OWNED BY boss", "SUBSCRIPTION s")] == [
+        "2BP01",
+        "55006",
+        "08006",
+    ]
+    assert pair.status("enabled, tables") == (True, 0)
