@@ -20,10 +20,13 @@ from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.sockets import host_name_of
 from txndb.sim.trace import Trace
+from txndb.sqlstate import SqlState
 
 ACCOUNTS: Final = 6
 TIMEOUT_US: Final = 20_000_000
 CATCH_UP_S: Final = 120.0
+LATE_COPY_SHARE: Final = 0.35
+"""The share of runs that copy the tables under faults. These often leave no time to stream under faults too."""
 _SOURCE: Final = "publishing"
 _COPY: Final = "subscribing"
 _LARGE: Final = "a large value"
@@ -39,7 +42,14 @@ _SUMS: Final = f"""
 _CONTENTS: Final = "SELECT a::text FROM accounts a UNION ALL SELECT l::text FROM ledger l ORDER BY 1"
 _STATUS: Final = "SELECT error_code, error, held_back_by FROM txndb_internal.subscriptions"
 _IS_READY: Final = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel"
-_WRONG_ERRORS: Final = ("XX000", "55000", "08P01", "42", "22", "23")
+_WRONG_ERRORS: Final = (
+    SqlState.INTERNAL_ERROR,
+    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+    SqlState.PROTOCOL_VIOLATION,
+    "42",
+    "22",
+    "23",
+)
 
 Rows = list[tuple[Datum, ...]]
 
@@ -61,6 +71,7 @@ class Subscriber:
         self._trace = trace
         self._problem = problem
         self._transfer_count = 0
+        self._copies_under_faults = rng.random() < LATE_COPY_SHARE
 
     async def _run(self, database: str, *statements: str) -> Rows:
         """Run statements at any node, and return the rows of the last one."""
@@ -99,6 +110,10 @@ class Subscriber:
         await self._run(_SOURCE, *_TABLES, fill, "CREATE PUBLICATION bank FOR ALL TABLES")
         subscribe = f"CREATE SUBSCRIPTION copy {self._connection()} PUBLICATION bank WITH (enabled = false)"
         await self._run(_COPY, *_TABLES, subscribe)
+        if not self._copies_under_faults:
+            await self._enable()
+            async with asyncio.timeout(CATCH_UP_S):
+                await self._repeat_until([(True,)], _IS_READY)
 
     def activities(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work that runs during the faults, until it is canceled."""
@@ -127,9 +142,10 @@ class Subscriber:
                     )
 
     async def _keep_disturbing(self) -> None:
-        await self._enable()
+        if self._copies_under_faults:
+            await self._enable()
         while True:
-            await asyncio.sleep(self._rng.random() * 1.5)
+            await asyncio.sleep(self._rng.random() * 2.5)
             await self._check_status()
             await self._rng.choice((self._cut, self._cut, self._disable, self._alter_table))()
 

@@ -1,0 +1,82 @@
+"""Connection strings, the redaction of their passwords, malformed messages and the version gate."""
+
+import struct
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.support.sql.harness import Database, error_of, run_async
+from txndb.errors import ProtocolError, SqlError
+from txndb.sql.session.redaction import fingerprint, for_log
+from txndb.sql.subscriptions.conninfo import Conninfo
+from txndb.sql.subscriptions.pgoutput import parse_message
+from txndb.versions import Since
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        r" host = a,b port=1,2 user='a \'b' password=sesame\ x dbname=c\\d",
+        "postgresql://a%40b:sesame+%2F@[::1]:5,b:6/d%20b?sslmode=require&application_name=a+b",
+        "postgres://?host=a&user=b&sslpassword=sesame",
+    ],
+)
+def test_connection_string_means_what_it_means_to_libpq(text):
+    conninfo = Conninfo(text)
+    assert conninfo.values == conninfo_to_dict(text)
+    assert "sesame" not in conninfo.without_secrets
+    assert conninfo_to_dict(conninfo.without_secrets) | conninfo.secrets == conninfo.values
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("user=a", "host=a", "host=/tmp user=a", "postgres://a:b@sesame@c/d", "postgres://a:sesame/x@c/d"),
+        *(f"host=a user=b {rest}" for rest in ("passfile=x", "port=1,2", "port=sesame", "sslmode=sesame")),
+        *(f"host=a user=b password={rest}" for rest in ("open sesame", "'sesame")),
+    ],
+)
+def test_invalid_connection_string_is_refused_without_quoting_its_values(text):
+    with pytest.raises(SqlError, match="invalid connection string") as caught:
+        Conninfo(text)
+    assert "sesame" not in caught.value.message
+
+
+@pytest.mark.parametrize(
+    "connection", ["'password=sesame'", "'password='sesame''", '"password=sesame"', "/**/ sesame", "'sesame"]
+)
+def test_logs_and_statistics_hide_even_a_misquoted_connection_string(connection):
+    for verb in ("CREATE", "ALTER"):
+        statement = f"{verb} SUBSCRIPTION s CONNECTION {connection} PUBLICATION p"
+        assert "sesame" not in for_log(statement) + fingerprint(statement)
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        struct.pack("!cQqI", b"B", 1, 2, 3),
+        struct.pack("!cBQQq", b"C", 0, 1, 2, 3),
+        struct.pack("!cIBII", b"T", 2, 0, 7, 8),
+        b"R\0\0\0\7public\0t\0d\0\1\1k\0" + bytes(8),
+        b"U\0\0\0\7K\0\2t\0\0\0\1anN\0\2ut\0\0\0\2bc",
+        b"D\0\0\0\7O\0\1n",
+    ],
+)
+def test_message_of_the_wrong_length_is_a_protocol_error(payload):
+    assert parse_message(payload) is not None
+    for damaged in (payload + b"\0", *(payload[:length] for length in range(len(payload)))):
+        with pytest.raises(ProtocolError):
+            parse_message(damaged)
+
+
+def test_subscriptions_need_the_cluster_version():
+    statement = "CREATE SUBSCRIPTION s CONNECTION 'host=a user=b' PUBLICATION p WITH (connect = false)"
+
+    async def run():
+        db = Database(Since.LOGICAL_REPLICATION - 1)
+        session = await db.session()
+        assert (await error_of(session, statement)).code == "0A000"
+        await db.upgrade(Since.LOGICAL_REPLICATION)
+        await session.execute(statement)
+
+    run_async(run())
