@@ -70,6 +70,15 @@ def test_reader_on_a_frozen_node_is_replaced_and_can_confirm_nothing(world):
     assert "t: INSERT: k:1" in changes(world)
 
 
+def test_node_that_is_cut_off_ends_its_stream_so_that_the_consumer_can_move(world):
+    consumer = Consumer(world, 3, wal_sender_timeout="0").start()
+    world.isolate(3)
+    world.wait(30)
+    world.rejoin(3)
+    with pytest.raises(ServerError, match="57P03"):
+        consumer.read_to(now(world))
+
+
 def test_failover_and_splits_need_no_scan(world, monkeypatch):
     consumer = Consumer(world, 2).start()
     monkeypatch.delattr(ChangePage, "_scan")

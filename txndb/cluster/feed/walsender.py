@@ -1,7 +1,7 @@
 """Runs START_REPLICATION: streams a slot's changes over a connection, and takes the consumer's feedback.
 
-Four tasks run side by side, so that none waits for another: one sends changes, one sends keepalives, one reads the
-feedback, and one stores the confirmed position. The first to end stops the others.
+Five tasks run side by side, so that none waits for another. They send changes, send keepalives, read the feedback,
+store the confirmed position, and check that the slot can be reached. The first to end stops the others.
 
 Invariants:
 1. A keepalive never passes a commit that is not completely sent (rule X8).
@@ -130,6 +130,7 @@ class WalSender:
             self._send_keepalives(),
             self._send_changes(),
             self._claim.keep_storing(slot),
+            self._claim.keep_checking(),
         )
         tasks = list(map(asyncio.create_task, work))
         try:

@@ -21,6 +21,8 @@ STORE_INTERVAL_S: Final = 1.0
 HEARTBEAT_US: Final = 60_000_000
 """A reader that confirms nothing still records this often that the slot is in use."""
 RELEASE_TIMEOUT_S: Final = 2.0
+CHECK_INTERVAL_S: Final = 5.0
+UNREACHABLE_S: Final = 20.0
 
 
 class Claim:
@@ -55,6 +57,16 @@ class Claim:
     async def check(self) -> None:
         """Raise an error if the slot has become invalid, or is no longer this session's."""
         await self._read_own(self._kv.snapshot())
+
+    async def keep_checking(self) -> None:
+        """Raise 57P03 once this node is cut off, because its keepalives would keep the consumer from trying another."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            try:
+                async with asyncio.timeout(UNREACHABLE_S):
+                    await self.check()
+            except TimeoutError:
+                raise UnavailableError(f'this node cannot reach replication slot "{self._name}"') from None
 
     async def _read_own(self, view: ReadView) -> Slot:
         slot = await read_slot(view, self._name)
