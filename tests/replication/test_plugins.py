@@ -62,6 +62,8 @@ CALLS = (
     "pg_logical_slot_peek_changes('as_text', NULL, NULL, 'unknown', 'on')",
     "pg_logical_slot_peek_changes('as_text', NULL, NULL, 'include-xids', 'perhaps')",
     "pg_logical_slot_peek_changes('as_text', NULL, 5)",
+    "pg_logical_slot_peek_changes('as_text', '0/0', 5)",
+    "pg_create_logical_replication_slot('named', twophase => false, plugin => 'pgoutput')",
     "pg_logical_slot_peek_changes('as_binary', NULL, NULL, 'proto_version', '1', 'publication_names', 'inserts')",
     "pg_create_logical_replication_slot('as_text', 'pgoutput')",
     "pg_create_logical_replication_slot('a-b', 'pgoutput')",

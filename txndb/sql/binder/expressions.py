@@ -726,7 +726,7 @@ class ExprBinder:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
             return as_aggregate(self, node, own, self.applied)
-        node = by_position(node)
+        node = by_position(self.st, node)
         if node.within:
             self.direct += [self.bind(arg) for arg in node.args]
         if node.within and node.over is None and name in HYPOTHETICAL:

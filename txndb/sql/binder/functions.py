@@ -420,13 +420,15 @@ def argument_names(call: ast.FunctionCall) -> list[str]:
     return names
 
 
-def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
+def by_position(st: BindContext, call: ast.FunctionCall) -> ast.FunctionCall:
     """Turn `make_date(2024, day => 2, month => 1)` into `make_date(2024, 1, 2)`. An unknown name is 42883."""
     if not argument_names(call):
         return call
     named = {arg.name: arg.value for arg in call.args if isinstance(arg, ast.NamedArg)}
     args = list(call.args[: -len(named)])
-    for parameter in PARAMETERS.get(call.name[-1], "").split()[len(args) :]:
+    function = st.virtual.find_function(call.name[-1], len(call.args))
+    parameters = PARAMETERS.get(call.name[-1], "" if function is None else function.parameters)
+    for parameter in parameters.split()[len(args) :]:
         name, _, default = parameter.partition("=")
         if not named or not (default or name in named):
             break
@@ -437,14 +439,14 @@ def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
     return msgspec.structs.replace(call, args=tuple(args))
 
 
-def lockstep_calls(call: ast.FunctionCall) -> list[ast.FunctionCall]:
+def lockstep_calls(st: BindContext, call: ast.FunctionCall) -> list[ast.FunctionCall]:
     """Split `unnest(a, b)` in FROM into `unnest(a)` and `unnest(b)`, whose rows are output side by side.
 
     Any other call is returned alone, with its named arguments converted to positional ones.
     """
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
-    return [by_position(call)]
+    return [by_position(st, call)]
 
 
 Results = list[tuple[SqlType, str]]

@@ -109,7 +109,7 @@ def _bind(
         if defined is not None and name in ROW_FUNCTIONS:
             return [_Rows(*fns.defined_rows(st, call, [exprs.bind(a) for a in call.args], item.definitions))]
         if fns.is_set_returning(st, name, len(call.args)):
-            calls = fns.lockstep_calls(call)
+            calls = fns.lockstep_calls(st, call)
             return [_Rows(*fns.bind_set(st, c, [exprs.bind(a) for a in c.args], item.pos)) for c in calls]
     return [_one_row(exprs.bind_known(call), name)]
 

@@ -54,11 +54,30 @@ class SlotFunctions:
             yield CatalogFunction(name, (), PG_LSN, lambda _: None, reads_catalog=False)
         function = partial(CatalogFunction, volatility="v", writes=True)
         creating = partial(function, optional=2, columns=((NAME, "slot_name"), (PG_LSN, "lsn")))
-        yield creating("pg_create_logical_replication_slot", (NAME, NAME, BOOL, BOOL), RECORD, self._create)
-        yield creating("pg_copy_logical_replication_slot", (NAME, NAME, BOOL, NAME), RECORD, self._copy)
+        yield creating(
+            "pg_create_logical_replication_slot",
+            (NAME, NAME, BOOL, BOOL),
+            RECORD,
+            self._create,
+            parameters="slot_name plugin temporary=false twophase",
+        )
+        yield creating(
+            "pg_copy_logical_replication_slot",
+            (NAME, NAME, BOOL, NAME),
+            RECORD,
+            self._copy,
+            parameters="src_slot_name dst_slot_name temporary plugin",
+        )
         yield function("pg_drop_replication_slot", (NAME,), VOID, self._drop)
         columns = ((NAME, "slot_name"), (PG_LSN, "end_lsn"))
-        yield function("pg_replication_slot_advance", (NAME, PG_LSN), RECORD, self._advance, columns=columns)
+        yield function(
+            "pg_replication_slot_advance",
+            (NAME, PG_LSN),
+            RECORD,
+            self._advance,
+            columns=columns,
+            parameters="slot_name upto_lsn",
+        )
         for verb in ("get", "peek"):
             for noun, data_type in (("changes", TEXT), ("binary_changes", BYTEA)):
                 yield function(
@@ -183,7 +202,8 @@ class SlotFunctions:
                 )
             present = current_lsn(self._kv)
             result = _ChangeRows(self._services, rows_max, is_binary=is_binary)
-            await result.read(stream, min(from_datum(upto_lsn), present) if upto_lsn else present, txn.check)
+            limit = 0 if upto_lsn is None else from_datum(upto_lsn)
+            await result.read(stream, min(limit or present, present), txn.check)
             slot = replace(
                 slot,
                 sent_transactions=slot.sent_transactions + result.transaction_count,
