@@ -6,6 +6,8 @@ if it includes an ancestor. The children of an inheritance parent are named indi
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     IndexDesc,
@@ -32,6 +34,10 @@ def is_publishable(catalog: Catalog, table: TableDesc) -> bool:
 def replica_identity(table: TableDesc) -> str:
     """Return pg_class.relreplident: "d" (DEFAULT), "n" (NOTHING), "f" (FULL) or "i" (USING INDEX)."""
     return str(recorded(table).get("relreplident", "d"))
+
+
+def with_replica_identity(table: TableDesc, identity: str) -> TableDesc:
+    return replace(table, recorded=tuple((dict(table.recorded) | {"relreplident": identity}).items()))
 
 
 def identity_index(table: TableDesc) -> IndexDesc | None:

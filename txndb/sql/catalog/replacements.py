@@ -5,12 +5,23 @@ The record is part of the old index's garbage row, which commits with the new de
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.descriptors import TableDesc, decode_descriptor
+from txndb.sql.catalog.descriptors import (
+    ColumnDesc,
+    Descriptor,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+    decode_descriptor,
+    encode_descriptor,
+)
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key
+from txndb.sql.types.core import USER_TYPES, type_owner
 from txndb.txn.api import ReadView, Txn
 
 _DISCARDED: Final = b"\x01"
@@ -26,6 +37,17 @@ class Rewrite(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     new_index_id: int
     encoded_layout: bytes
+    encoded_types: tuple[bytes, ...] = ()
+
+    @classmethod
+    def of(cls, catalog: Catalog, layout: TableDesc, new_index_id: int) -> Rewrite:
+        types = {found.id: found for found in _types_of(catalog, layout.columns)}
+        return cls(new_index_id, encode_descriptor(layout), tuple(map(encode_descriptor, types.values())))
+
+    @property
+    def types(self) -> list[Descriptor]:
+        """The layout's user-defined types and their schemas, which the transaction may go on to alter or drop."""
+        return list(map(decode_descriptor, self.encoded_types))
 
     @property
     def layout(self) -> TableDesc:
@@ -33,6 +55,16 @@ class Rewrite(msgspec.Struct, frozen=True, array_like=True, tag=2):
         table = decode_descriptor(self.encoded_layout)
         assert isinstance(table, TableDesc)
         return table
+
+
+def _types_of(catalog: Catalog, columns: Iterable[ColumnDesc]) -> Iterator[Descriptor]:
+    for column in columns:
+        owner = (
+            catalog.descriptors.get(type_owner(column.type_oid)) if column.type_oid >= USER_TYPES else None
+        )
+        if isinstance(owner, TypeDesc | TableDesc | ViewDesc):
+            yield from filter(None, (owner, catalog.descriptors.get(owner.schema_id)))
+            yield from _types_of(catalog, column.fields)
 
 
 _decoder: msgspec.msgpack.Decoder[Truncation | Rewrite] = msgspec.msgpack.Decoder(Truncation | Rewrite)

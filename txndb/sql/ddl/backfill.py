@@ -30,7 +30,6 @@ from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     IndexDesc,
     TableDesc,
-    encode_descriptor,
     rowid_key,
     table_fields,
 )
@@ -393,7 +392,7 @@ async def _hide_rewrite_from_slots(
         await writer.flush()
     written = c.catalog.by_id(old.id)  # `old` may have earlier changes of the same ALTER TABLE.
     layout = written if isinstance(written, TableDesc) and written.primary.id == old.primary.id else old
-    record_replacement(c.txn, old, Rewrite(new.primary.id, encode_descriptor(layout)))
+    record_replacement(c.txn, old, Rewrite.of(c.catalog, layout, new.primary.id))
 
 
 def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:

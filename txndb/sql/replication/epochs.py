@@ -16,7 +16,14 @@ import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.ids import Timestamp, physical_us
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import Descriptor, PublicationDesc, TableDesc
+from txndb.sql.catalog.publications import (
+    identity_columns,
+    identity_index,
+    may_be_member,
+    replica_identity,
+    with_replica_identity,
+)
 from txndb.sql.catalog.replacements import Rewrite, Truncation, read_replacement
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, load_catalog, read_version
@@ -51,7 +58,9 @@ class Epoch:
     catalog: Catalog
     tables: dict[int, TableDesc]
     rewritten: dict[int, list[TableDesc]] = field(default_factory=dict)
-    """For each rewritten table, all the layouts under which that transaction may have written rows, in order."""
+    """For each table that was rewritten or got another replica identity, the layouts of that transaction, in order."""
+    layout_catalogs: dict[int, Catalog] = field(default_factory=dict)
+    """The catalogs with the types that earlier layouts had, by the id of their primary index."""
     filled: dict[int, TableDesc] = field(default_factory=dict)
     """The tables all of whose rows are new."""
     truncations: dict[int, Truncation] = field(default_factory=dict)
@@ -90,15 +99,33 @@ async def epochs_in(kv: KV, plugin: Plugin, first: Epoch, since: Timestamp, wind
             starts = [start for start in starts if start <= window.end]
     epochs = [first]
     for start in map(Timestamp, sorted(starts)):
-        previous = epochs[-1].catalog
-        epoch = await epoch_at(kv, plugin, start, previous)
-        for before, after in epoch.catalog.changes_since(previous):
-            if isinstance(after, TableDesc) and (after.id in epoch.tables or after.strategy):
-                await _trace_primary_index(
-                    kv.snapshot(start), epoch, before if isinstance(before, TableDesc) else None, after
-                )
-        epochs.append(epoch)
+        epochs.append(await _next_epoch(kv.snapshot(start), plugin, start, epochs[-1]))
     return epochs
+
+
+async def _next_epoch(snapshot: Snapshot, plugin: Plugin, start: Timestamp, previous: Epoch) -> Epoch:
+    catalog = await load_catalog(snapshot, await read_version(snapshot), previous.catalog)
+    changes = list(catalog.changes_since(previous.catalog))
+    if not any(
+        _may_matter(previous.catalog, before) or _may_matter(catalog, after) for before, after in changes
+    ):
+        return Epoch(start, catalog, previous.tables)
+    epoch = Epoch(start, catalog, {table.id: table for table in plugin.tables(catalog)})
+    for before, after in changes:
+        if isinstance(after, TableDesc) and (after.id in epoch.tables or after.strategy):
+            await _trace_primary_index(
+                snapshot, epoch, before if isinstance(before, TableDesc) else None, after
+            )
+    return epoch
+
+
+def _may_matter(catalog: Catalog, changed: Descriptor | None) -> bool:
+    """Whether an object can affect the wanted tables. Temporary tables cannot, and may be created all the time."""
+    return (
+        may_be_member(catalog, changed)
+        if isinstance(changed, TableDesc)
+        else isinstance(changed, PublicationDesc)
+    )
 
 
 async def _trace_primary_index(
@@ -118,15 +145,26 @@ async def _trace_primary_index(
                 epoch.filled[after.id] = after
             return
         layouts.append(_with_storage_of(reason.layout, after))
+        if types := reason.types:
+            epoch.layout_catalogs[layouts[-1].primary.id] = epoch.catalog.with_changes(types, ())
         index_id = reason.new_index_id
-    if layouts and after.id in epoch.tables:
-        epoch.rewritten[after.id] = [*layouts, after]
+    assert before is not None
+    layouts = [_identifying_old_rows(layout, before) for layout in (*layouts, after)]
+    if layouts != [after] and after.id in epoch.tables:
+        epoch.rewritten[after.id] = layouts
+
+
+def _identifying_old_rows(layout: TableDesc, before: TableDesc) -> TableDesc:
+    """Replace a new replica identity by FULL, because its columns may not have been unique before the transaction."""
+    if identity_index(layout) is layout.primary or identity_columns(layout) == identity_columns(before):
+        return layout
+    return with_replica_identity(layout, "f")
 
 
 def _with_storage_of(layout: TableDesc, table: TableDesc) -> TableDesc:
     """Return a table under its final name and in its final place, but with the columns and indexes of `layout`."""
     return msgspec.structs.replace(
-        table,
+        with_replica_identity(table, replica_identity(layout)),
         columns=layout.columns,
         next_position=layout.next_position,
         primary=layout.primary,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
 from txndb.datum import Datum
@@ -17,6 +18,8 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     column_type,
 )
+from txndb.sql.catalog.inheritance import positions_in
+from txndb.sql.catalog.publications import published_as, with_replica_identity
 from txndb.sql.catalog.replacements import Truncation
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog
@@ -31,6 +34,7 @@ from txndb.sql.replication.published import (
     publishing,
     replica_identity,
     row_filter,
+    stored_columns,
 )
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import USER_TYPES, type_by_oid, type_owner
@@ -88,7 +92,8 @@ class PgOutput:
         return [
             table
             for table in catalog.tables(self.context.database_id)
-            if is_publishable(catalog, table) and publishing(catalog, publications, table) is not None
+            if is_publishable(catalog, table)
+            and any(published_as(catalog, publication, table) for publication in publications)
         ]
 
     def writer(self, table: TableDesc) -> RelationWriter:
@@ -140,12 +145,12 @@ class RelationWriter:
         self._context = context = plugin.context
         self.published = published
         relation = published.relation
-        identified = relation if identity_columns(relation) else table
-        self._identity = replica_identity(identified)
-        key_names = {identified.column_at(position).name for position in identity_columns(identified)}
-        stored = {column.name: column for column in table.columns}
-        self._columns = [stored[column.name] for column in published.columns if column.name in stored]
-        self._is_key = [column.name in key_names for column in self._columns]
+        self._table = table
+        stored = stored_columns(context.catalog, table, relation)
+        self._columns = [stored[column.position] for column in published.columns if column.position in stored]
+        self._identity, key_positions = _identity_of(context.catalog, table, published)
+        self._is_key = [column.position in key_positions for column in self._columns]
+        self._identifies_rows = self._identity == "f" or 0 < len(key_positions) == sum(self._is_key)
         self._encoders = [(column.position, *self._encoder(column)) for column in self._columns]
         self._key_encoders = [
             encoder for encoder, is_key in zip(self._encoders, self._is_key, strict=True) if is_key
@@ -160,6 +165,11 @@ class RelationWriter:
             for action in published.actions - {TRUNCATE}
         }
         self.description = self._describe(relation)
+
+    @cached_property
+    def _whole_row_writer(self) -> RelationWriter:
+        """The writer for rows whose replica identity has a generated column, or was removed before the commit."""
+        return self._plugin.writer(with_replica_identity(self._table, "f"))
 
     def _encoder(self, column: ColumnDesc) -> tuple[bytes, Callable[[Datum], bytes]]:
         """Return the letter of a column's format, and the function that encodes its values."""
@@ -197,11 +207,13 @@ class RelationWriter:
     def messages(self, action: str, old: Row | None, new: Row | None) -> list[Message]:
         if action not in self._filters:
             return []
+        if old is not None and not self._identifies_rows:
+            return self._whole_row_writer.messages(action, old, new)
         if (matches := self._filters[action]) is not None:
             old = old if old is not None and matches(old) else None
             new = new if new is not None and matches(new) else None
         if new is None:
-            if old is None or not self._key_encoders:
+            if old is None:
                 return []
             change = b"D" + self._oid + self._old_tuple(old)
         elif old is None:
@@ -220,6 +232,16 @@ class RelationWriter:
         key_cells = iter(_cells(self._key_encoders, row))
         cells = [next(key_cells) if is_key else _NULL for is_key in self._is_key]
         return b"".join([b"O" if self._identity == "f" else b"K", self._column_count, *cells])
+
+
+def _identity_of(catalog: Catalog, table: TableDesc, published: Publishing) -> tuple[str, tuple[int, ...]]:
+    """Return the replica identity to send, and its positions in `table`. An ancestor's fits only the current layout."""
+    relation = published.relation
+    positions = identity_columns(relation)
+    is_sent = {column.position for column in published.columns}.issuperset(positions)
+    if positions and is_sent and table == catalog.by_id(table.id):
+        return replica_identity(relation), positions_in(table, relation, positions)
+    return replica_identity(table), identity_columns(table)
 
 
 def _cells(encoders: Sequence[tuple[int, bytes, Callable[[Datum], bytes]]], row: Row) -> list[bytes]:

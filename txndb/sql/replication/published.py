@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError
+from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ColumnDesc, PublicationDesc, TableDesc
-from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ColumnDesc, PublicationDesc, TableDesc, column_type
+from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.publications import (
     identity_columns,
     is_publishable,
@@ -89,20 +89,23 @@ def row_filter(
 ) -> Callable[[Row], bool] | None:
     """Compile the test of whether a decoded row of `table` is sent for an action. Return None if all rows are.
 
-    `table` may be the layout from before a rewrite. A filter matches no row of a layout that lacks one of its columns.
+    `table` may be the layout from before a rewrite. A filter matches no row of a layout that it does not fit.
     """
     filters = _filters(publishing, action)
     if not filters:
         return None
     owner = table_of(catalog, publishing.relation.id)
     context = BindContext(catalog, replace(info, role_id=ROOT_ROLE_ID), virtual, [], env)
-    binder = row_binder(context, table, "publication WHERE expressions")
-    layout = {column.position: column.position for column in table.columns}
-    conditions = [
-        binder.bind_condition(restore(catalog, definition, publishing.relation), "PUBLICATION WHERE")
-        for definition in filters
-        if all(_has_column(table, owner, position) for position in definition.own_columns)
-    ]
+    stored = stored_columns(catalog, table, owner)
+    binder = row_binder(context, _with_stored_types(owner, stored), "publication WHERE expressions")
+    layout = {position: column.position for position, column in stored.items()}
+    conditions = []
+    for definition in filters:
+        try:
+            conditions.append(binder.bind_condition(restore(catalog, definition, owner), "PUBLICATION WHERE"))
+        except SqlError:
+            if table.primary.id == table_of(catalog, table.id).primary.id:
+                raise
     tests = [row_condition(Codegen(layout, 0), (condition,)) for condition in conditions]
     return lambda row: any(test(row, (), env) for test in tests)
 
@@ -119,11 +122,25 @@ def _filters(publishing: Publishing, action: str) -> list[Definition]:
     return filters
 
 
-def _has_column(table: TableDesc, owner: TableDesc, position: int) -> bool:
-    """Whether `table` has a column of `owner`, which is its current layout or an ancestor, with the same type."""
-    wanted = owner.column_at(position)
-    if table.id == owner.id:
-        column = next((column for column in table.columns if column.position == position), None)
-    else:
-        column = table.column(wanted.name)
-    return column is not None and not column.hidden and column.type_oid == wanted.type_oid
+def stored_columns(catalog: Catalog, table: TableDesc, relation: TableDesc) -> dict[int, ColumnDesc]:
+    """Return the columns of a layout by their positions in `relation`, which is that layout or an ancestor."""
+    stored = {column.position: column for column in visible_columns(table).values()}
+    if relation.id == table.id:
+        return stored
+    current = visible_columns(table_of(catalog, table.id))
+    return {
+        column.position: stored[current[name].position]
+        for name, column in visible_columns(relation).items()
+        if current[name].position in stored
+    }
+
+
+def _with_stored_types(owner: TableDesc, stored: dict[int, ColumnDesc]) -> TableDesc:
+    """Return a filter's table with only those columns that a layout stores with a similar type, and with that type."""
+    columns = tuple(
+        replace(stored[column.position], name=column.name, position=column.position)
+        for column in visible_columns(owner).values()
+        if column.position in stored
+        and column_type(stored[column.position]).category == column_type(column).category
+    )
+    return replace(owner, columns=columns)

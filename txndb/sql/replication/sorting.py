@@ -6,7 +6,7 @@ import enum
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator
-from itertools import chain, groupby
+from itertools import chain, groupby, pairwise
 from typing import Final, NamedTuple
 
 import msgspec
@@ -82,9 +82,11 @@ class SortedChanges:
         first, *later = self._epochs
         await feed.read(first.spans, since, self._window, self._receive)
         seen: set[Span] = set(first.spans if later else ())
-        for epoch in later:
+        for previous, epoch in pairwise(self._epochs):
             if epoch.start > self._window.end:
                 break
+            if epoch.tables is previous.tables:
+                continue
             spans = set(spans_of(chain(epoch.tables.values(), *epoch.rewritten.values()))) - seen
             seen |= spans
             await feed.read(sorted(spans), Timestamp(epoch.start - 1), self._window, self._receive)

@@ -97,7 +97,7 @@ class Stream:
         self._slot_name = slot.name
         self._done_us = done_us(max(start_lsn, slot.confirmed_lsn))
         self._epoch: Epoch | None = None
-        self._writers: dict[tuple[int, int], tuple[TableCodec, TableWriter]] = {}
+        self._writers: dict[int, tuple[TableCodec, TableWriter]] = {}
         self._rows_since_pause = 0
         self.plugin = PLUGINS[slot.plugin](context, options)
 
@@ -201,8 +201,9 @@ class Stream:
 
     async def _decode(self, group: Group, transaction: Transaction) -> None:
         epoch = group.epoch
-        if epoch.catalog is not self._context.catalog:
-            self._context.session.catalog = epoch.catalog
+        catalog = epoch.layout_catalogs.get(group.table.primary.id, epoch.catalog)
+        if catalog is not self._context.catalog:
+            self._context.session.catalog = catalog
             self._writers.clear()
         if group.phase == Phase.TRUNCATE:
             transaction.add(self.plugin.truncate(epoch.truncated_tables(), epoch.truncations))
@@ -230,7 +231,6 @@ class Stream:
                 await asyncio.sleep(0)
 
     def _writer_of(self, table: TableDesc) -> tuple[TableCodec, TableWriter]:
-        key = table.id, table.primary.id
-        if key not in self._writers:
-            self._writers[key] = table_codec(self._context.catalog, table), self.plugin.writer(table)
-        return self._writers[key]
+        if table.id not in self._writers or self._writers[table.id][0].table is not table:
+            self._writers[table.id] = table_codec(self._context.catalog, table), self.plugin.writer(table)
+        return self._writers[table.id]
