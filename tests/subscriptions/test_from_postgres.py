@@ -124,6 +124,19 @@ def test_filtered_rows_and_columns_are_routed_to_local_partitions(sides, key):
     assert contents(sub) == contents(pub, "(SELECT 'own', v, k FROM t WHERE k > 0)")
 
 
+def test_identity_that_lacks_a_generated_key_column_changes_no_arbitrary_row(sides):
+    pub, sub = sides
+    for side in sides:
+        side.execute(
+            "CREATE TABLE t (k int, v int, g int GENERATED ALWAYS AS (-v) STORED, PRIMARY KEY (k, g))"
+        )
+    pub.execute("INSERT INTO t VALUES (1, 1), (1, 2)")
+    subscribe(pub, sub)
+    pub.execute("DELETE FROM t WHERE v = 1")
+    wait_until(lambda: status(sub, "error IS NOT NULL OR (SELECT count(*) < 2 FROM t)")[0])
+    assert status(sub, "error_code, error_key") == ("55000", "(k)=(1)")
+
+
 def test_oversized_message_stops_the_subscription_and_can_be_skipped(sides):
     pub, sub = sides
     for side in sides:

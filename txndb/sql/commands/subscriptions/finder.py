@@ -68,7 +68,7 @@ class RowFinder:
         )
 
     async def find(self, probes: Rows, x: ExecContext) -> tuple[list[Hashable], Matches]:
-        """Return the key of each probe, and by key at most as many rows as there are probes."""
+        """Return the key of each probe, and the rows by key. One row more than there are probes shows ambiguity."""
         keys = [self.key_of(probe, x.env) for probe in probes]
         wanted = Counter(keys)
         matches: Matches = defaultdict(list)
@@ -77,7 +77,7 @@ class RowFinder:
             for value in filter(None, values):
                 row = self._codec.decode(value)
                 key = self.key_of(row, x.env)
-                if key in wanted and len(matches[key]) < wanted[key]:
+                if key in wanted and len(matches[key]) <= wanted[key]:
                     matches[key].append(row)
                     self.widest_bytes = max(self.widest_bytes, len(value))
             await x.yield_to_loop(len(values))

@@ -15,7 +15,7 @@ from collections.abc import (
 from contextlib import nullcontext
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from txndb.errors import (
     ProtocolError,
@@ -44,6 +44,8 @@ from txndb.sql.subscriptions.state import (
     Skips,
 )
 from txndb.sqlstate import SqlState
+
+T = TypeVar("T")
 
 RUN_BYTES: Final = 2 * 1024 * 1024
 
@@ -128,6 +130,17 @@ class TableWriter:
             await (self._update(run, keys, matches) if event == "UPDATE" else self._delete(keys, matches))
         await run_after_checks(self._x)
 
+    def _take(self, candidates: list[T]) -> T:
+        """Remove one of the rows that have a replica identity. Only rows that are published alike may be confused."""
+        relation = self._target.relation
+        if len(candidates) > 1 and relation.identity != relation.columns:
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                f'several rows of "{relation}" have the same replica identity ({", ".join(relation.identity)})',
+                hint="If the publisher's key has a generated column, which is not sent, use REPLICA IDENTITY FULL.",
+            )
+        return candidates.pop()
+
     # --- in batches
 
     async def insert(self, values: Rows) -> None:
@@ -145,7 +158,7 @@ class TableWriter:
             await target.router.insert(rows, x, is_returning=False)
 
     async def _delete(self, keys: list[Hashable], matches: Matches) -> None:
-        rows = [matches[key].pop() for key in keys if matches[key]]
+        rows = [self._take(matches[key]) for key in keys if matches[key]]
         self._skips.missing_deletes += len(keys) - len(rows)
         if rows:
             await self._target.root.writer.delete(rows, self._x)
@@ -172,7 +185,7 @@ class TableWriter:
             if not matches[key]:
                 self._skips.missing_updates += 1
                 continue
-            old.append(matches[key].pop())
+            old.append(self._take(matches[key]))
             new.append(target.updated(root, old[-1], change.new, env))
             new_key = key if change.identity is change.new else key_of(new[-1], env)
             if may_repeat:
@@ -205,20 +218,22 @@ class TableWriter:
     async def _modify_one(self, change: _Change) -> None:
         target = self._target
         is_update = change.message.event == "UPDATE"
+        candidates = []
         for stored_in in target.places_of(change.identity, self._x):
             (key,), matches = await target.finder(stored_in).find(
                 [target.probe(stored_in, change.identity)], self._x
             )
-            if not matches[key]:
-                continue
-            if is_update:
-                await self._update_one(stored_in, matches[key][0], change.new)
-            else:
-                await self._state(stored_in, "DELETE").delete(matches[key][0], self._x)
-            await run_after_checks(self._x)
+            candidates += [(stored_in, row) for row in matches[key]]
+        if not candidates:
+            self._skips.missing_updates += is_update
+            self._skips.missing_deletes += not is_update
             return
-        self._skips.missing_updates += is_update
-        self._skips.missing_deletes += not is_update
+        stored_in, old = self._take(candidates)
+        if is_update:
+            await self._update_one(stored_in, old, change.new)
+        else:
+            await self._state(stored_in, "DELETE").delete(old, self._x)
+        await run_after_checks(self._x)
 
     async def _update_one(self, stored_in: ResultRelation, old: Row, values: Row) -> None:
         x = self._x
