@@ -160,6 +160,16 @@ def test_cutover_refuses_writers_differences_and_unknown_tables(databases, monke
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
 
 
+def test_primary_key_with_a_generated_column_is_not_used_as_the_replica_identity(databases):
+    source, target = databases
+    sql(source, "CREATE TABLE t (k int, v int, g int GENERATED ALWAYS AS (-v) STORED, PRIMARY KEY (k, g))")
+    sql(source, "INSERT INTO t VALUES (1, 1), (1, 2), (1, 3)")
+    assert "REPLICA IDENTITY FULL" in migrate(source, target, "--yes", "--no-follow")
+    sql(source, "DELETE FROM t WHERE v = 2")
+    assert "2 rows are equal" in migrate(source, target, "--cutover", "--yes")
+    assert sql(source, LEFTOVERS) == []
+
+
 def test_each_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
     source, target = databases
     sql(source, TABLES)

@@ -43,7 +43,9 @@ _RELATIONS: Final = """SELECT nspname, relname, c.oid, reltuples, relpersistence
     ORDER BY c.oid"""
 _WITH_IDENTITY_INDEX: Final = """SELECT c.oid FROM pg_class c JOIN pg_index ON indrelid = c.oid
     WHERE indisvalid AND indimmediate
-        AND (relreplident = 'd' AND indisprimary OR relreplident = 'i' AND indisreplident)"""
+        AND (relreplident = 'i' AND indisreplident OR relreplident = 'd' AND indisprimary AND NOT EXISTS (
+            SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> ''))"""
+"""A primary key with a generated column does not count, because such columns are not sent."""
 
 
 class Relation(NamedTuple):
