@@ -33,7 +33,12 @@ _SLOT_NAME: Final = re.compile("[a-z0-9_]+")
 
 
 class Options:
-    def __init__(self, given: Sequence[ast.StorageParameter], known: Iterable[str]) -> None:
+    def __init__(self, given: Sequence[ast.StorageParameter], known: Sequence[str]) -> None:
+        for option in given:
+            if option.name not in known:
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR, f'unrecognized subscription parameter: "{option.name}"'
+                )
         given_options(given, frozenset(known))
         self.values = {option.name: option.value for option in given}
         for name in _UNSUPPORTED:
