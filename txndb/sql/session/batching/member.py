@@ -118,6 +118,7 @@ class Member:
         """
         self.attempts = 0
         self.interruption: TxndbError | None = None
+        self.error: Exception | None = None
         self.wanted: Sequence[bytes] | None = None
         self.mode = Lock.NONE
         """The lock mode for the `wanted` keys. In a statement that writes, NONE means to read the latest values without
@@ -135,7 +136,7 @@ class Member:
         if self._coroutine is not None:
             self.undo()
         self.result: tuple[int, Rows] | None = None
-        self.error: Exception | None = None
+        self.error = None
         self.reads: dict[bytes, bytes | None] = {}
         self.writes: dict[bytes, bytes | None] = {}
         self.row_counts: list[tuple[int, int, int]] = []
