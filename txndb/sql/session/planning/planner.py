@@ -224,6 +224,7 @@ class Planner:
         executable = self.valid_plan(catalog, source)
         if executable is None:
             plan, uses, bind_context = self._plan(catalog, source, block)
+            block.use(uses)  # Compiling can fail too, and must not do so because of an outdated catalog.
             untracked = bind_context.catalog.tracking(None)
             # A routine chooses the parameters' types by the fields that its row variables have.
             for type_ in plan.param_types:
