@@ -30,9 +30,6 @@ _OPTIONS: Final = (
 _PSQL_COMMAND: Final = re.compile(r"^\\(un)?restrict \w+\r?$", re.MULTILINE)
 _PERMANENT_ERRORS: Final = ("54", SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, SqlState.UNDEFINED_FILE)
 """The operational errors that the statement itself causes. Class 54 means that it exceeds a limit."""
-_UNVALIDATED_CHECK: Final = re.compile(
-    r"ALTER (?:TABLE|DOMAIN) .*?\sADD CONSTRAINT (.+?) CHECK .* NOT VALID", re.DOTALL
-)
 _SET_SEARCH_PATH: Final = "SET search_path = "
 _EMPTY_SEARCH_PATH: Final = "SELECT pg_catalog.set_config('search_path', '', false)"
 _EXTENSION_SCHEMAS: Final = (
@@ -99,15 +96,24 @@ def split_dump(script: str) -> Iterator[str]:
             parts = []
 
 
+def _unvalidated_check_name(statement: str) -> str | None:
+    """Return the constraint's name if this statement of pg_dump adds a NOT VALID check."""
+    if not statement.startswith(("ALTER TABLE ", "ALTER DOMAIN ")) or not statement.endswith(" NOT VALID"):
+        return None
+    _, _, constraint = statement.partition(" ADD CONSTRAINT ")
+    name, keyword, _ = constraint.partition(" CHECK ")
+    return name if keyword else None
+
+
 def split_off_unvalidated(statements: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the statements to run before the copy, and those for NOT VALID checks, which old rows may violate."""
     early: list[str] = []
     late: list[str] = []
     late_comments: tuple[str, ...] = ()
     for statement in statements:
-        if match := _UNVALIDATED_CHECK.fullmatch(statement):
-            late_comments += (f"COMMENT ON CONSTRAINT {match[1]} ON ",)
-        (late if match or statement.startswith(late_comments) else early).append(statement)
+        if name := _unvalidated_check_name(statement):
+            late_comments += (f"COMMENT ON CONSTRAINT {name} ON ",)
+        (late if name or statement.startswith(late_comments) else early).append(statement)
     settings = [statement for statement in early if statement.startswith(_SET_SEARCH_PATH)]
     return early, settings + late if late else []
 
