@@ -21,10 +21,11 @@ from typing import Any
 
 import msgspec
 
-from txndb.errors import InternalError, OutcomeUnknownError, RetryError
+from txndb.errors import InternalError, OutcomeUnknownError, RetryError, sql_error
 from txndb.ids import NodeId
 from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.loop import Incarnation
+from txndb.sqlstate import SqlState
 from txndb.storage.engine import WriteBatch
 
 
@@ -164,7 +165,13 @@ class ToySession:
     def _run(connection: sqlite3.Connection, sql: str, params: Sequence[Any]) -> ToyResult:
         text = re.sub(r"\$(\d)", r":p\1", sql).replace(" FOR UPDATE", "")
         # Use named parameters, because some releases of Python 3.12 warn about numbered ones.
-        cursor = connection.execute(text, {f"p{n}": value for n, value in enumerate(params, 1)})
+        named = {f"p{n}": value for n, value in enumerate(params, 1)}
+        try:
+            cursor = connection.execute(text, named)
+        except sqlite3.IntegrityError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_CONSTRAINT_CHECK:
+                raise
+            raise sql_error(SqlState.CHECK_VIOLATION, str(error)) from error
         rows = cursor.fetchall()
         return ToyResult(f"{text.split()[0]} {max(cursor.rowcount, len(rows))}", rows)
 
