@@ -3,7 +3,9 @@
 import asyncio
 import os
 import socket
+from base64 import b64encode
 from contextlib import closing
+from hashlib import sha256
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread
@@ -80,12 +82,14 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), ProxyHandler)
         self.upstream = upstream
         self.faults = []
+        self.requests = []
         self.closing = Event()
 
 
 class ProxyHandler(BaseHTTPRequestHandler):
     def handle_request(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append((self.command, self.headers.get("x-amz-checksum-sha256")))
         fault = self.server.faults.pop(0) if self.server.faults else None
         if isinstance(fault, int):
             self.answer(
@@ -123,6 +127,16 @@ def proxy(bucket, monkeypatch):
         server.closing.set()
         server.shutdown()
         thread.join()
+
+
+def test_uploads_carry_a_checksum_and_deletions_name_one_object(bucket, proxy):
+    async def run():
+        location = open_location(bucket)
+        await location.write("locked", b"data")
+        await location.delete("locked")
+
+    asyncio.run(run())
+    assert proxy.requests == [("PUT", b64encode(sha256(b"data").digest()).decode()), ("DELETE", None)]
 
 
 def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):

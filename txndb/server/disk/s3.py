@@ -14,13 +14,16 @@ import random
 import re
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urlsplit
 
 from txndb.errors import SqlError, sql_error
 from txndb.limits import NodeLimits
 from txndb.sql.backup.archive import LocationUnreachableError
 from txndb.sqlstate import SqlState
+
+if TYPE_CHECKING:
+    from obstore.store import S3Config
 
 T = TypeVar("T")
 FIRST_PAUSE_S: Final = 0.1
@@ -62,6 +65,17 @@ def _endpoint() -> str:
             )
         return value
     return ""
+
+
+def _store_config(endpoint: str) -> S3Config:
+    """A bucket with Object Lock refuses uploads without a checksum, and some stores lack the bulk deletion request."""
+    config: S3Config = {
+        "checksum_algorithm": os.environ.get("AWS_CHECKSUM_ALGORITHM", "SHA256"),
+        "disable_bulk_delete": True,
+    }
+    if endpoint:
+        config["endpoint"] = endpoint
+    return config
 
 
 def _check_environment() -> None:
@@ -131,7 +145,7 @@ class S3Location:
             self._store = S3Store(
                 found[1],
                 prefix=(found[2] or "").strip("/") or None,
-                config={"endpoint": endpoint} if endpoint else None,
+                config=_store_config(endpoint),
                 client_options={
                     "allow_http": endpoint.lower().startswith("http:"),
                     # Longer, so that `_request` times out first.
