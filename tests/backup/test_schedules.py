@@ -10,6 +10,7 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.sql.backup.archive import BackupTarget, Manifest
 from txndb.sql.backup.retention import expired_backups
 from txndb.sql.jobs import schedules
+from txndb.sql.jobs.schedules import next_time
 
 JOBS = "SELECT status, description LIKE '%LATEST%' FROM txndb_internal.jobs WHERE schedule_id > 0 ORDER BY job_id"
 MONTH_US = 30 * 86_400_000_000
@@ -244,3 +245,19 @@ def test_schedule_that_ran_under_a_future_date_runs_again_once_the_clock_is_corr
     assert earlier_count > 0
     assert len(world.at(1, JOBS)) >= earlier_count + 2
     assert {status for status, _ in world.at(1, JOBS)} == {"succeeded"}
+
+
+@pytest.mark.parametrize(
+    ("expression", "equivalent"),
+    [
+        (" @midnight", "0 0 * * *"),
+        ("@annually", "0 0 1 1 *"),
+        ("0 3 * * MON-SUN", "0 3 * * *"),
+        ("0 3 * * tue,fri-sun", "0 3 * * 0,2,5,6"),
+        ("0 3 * * SUN-SUN", "0 3 * * 0"),
+    ],
+)
+def test_other_spellings_of_a_cron_expression_name_the_same_times(expression, equivalent):
+    for day in range(7):
+        after_us = day * 86_400_000_000
+        assert next_time(expression, after_us) == next_time(equivalent, after_us)

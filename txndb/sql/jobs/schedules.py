@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import Final
 
@@ -20,10 +21,13 @@ _HOUR_US: Final = 3600 * 1_000_000
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
     "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
 }
+_RANGE_TO_SUNDAY: Final = re.compile(r"\b(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)\b", re.IGNORECASE)
 
 
 class Schedule(msgspec.Struct, kw_only=True):
@@ -66,11 +70,12 @@ decode_schedule: Final = msgspec.msgpack.Decoder(Schedule).decode
 
 def next_time(expression: str, after_us: int) -> int:
     """Return the first later time that a cron expression names, in UTC. Raise 22023 for an invalid expression."""
-    fields = _NICKNAMES.get(expression.lower(), expression)
+    fields = _NICKNAMES.get(expression.strip().lower(), expression).split()
     try:
-        if len(fields.split()) != 5:
+        if len(fields) != 5:
             raise CronSimError("Wrong number of fields")
-        found = next(CronSim(fields, datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
+        fields[-1] = _RANGE_TO_SUNDAY.sub(r"\1-7", fields[-1])
+        found = next(CronSim(" ".join(fields), datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
         if found is None:
             raise CronSimError("The expression matches no future time")
     except (CronSimError, ValueError) as error:
