@@ -55,6 +55,7 @@ from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.startup import (
     error_response,
     greeting,
+    ignored_options_warning,
     notice_response,
     session_options,
     too_many_clients,
@@ -345,10 +346,12 @@ class PgConnection:
         if message.minor > 0 or unknown:
             self._out.append(backend.negotiate_protocol_version(0, unknown))
         async with handshake.authenticate(user, database):
-            await self._open_session(user, database, options, handshake)
+            await self._open_session(
+                user, database, options, handshake, ignored_options_warning(message.parameters)
+            )
 
     async def _open_session(
-        self, user: str, database: str, options: dict[str, str], handshake: Handshake
+        self, user: str, database: str, options: dict[str, str], handshake: Handshake, warning: bytes
     ) -> None:
         server = self._server
         if server.draining:
@@ -370,7 +373,7 @@ class PgConnection:
         self.stream.trust_client()
         self._reported = dict(self._session.parameters)
         self.stream.set_client_encoding(self._reported["client_encoding"])
-        self._out.append(greeting(user, self._reported, self.process_id, self.secret))
+        self._out.append(greeting(user, self._reported, self.process_id, self.secret) + warning)
         self._send_notices()
         self._out.append(backend.READY[self._session.status])
 

@@ -71,6 +71,21 @@ def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], li
     return parameters.get("database") or DEFAULT_DATABASE, settings, unknown
 
 
+def ignored_options_warning(parameters: dict[str, str]) -> bytes:
+    """Return a NoticeResponse if a part of the start-up parameter `options` sets nothing, and otherwise no bytes."""
+    rest = _OPTION.sub(lambda option: option[0] if option[2] is None else "", parameters.get("options", ""))
+    if not rest.strip():
+        return b""
+    fields = (
+        ("S", "WARNING"),
+        ("V", "WARNING"),
+        ("C", SqlState.SYNTAX_ERROR),
+        ("M", f"ignoring invalid start-up options: {' '.join(rest.split())}"),
+        ("H", "Write -c name=value for each parameter, with a backslash before each space in a value."),
+    )
+    return backend.response(b"N", fields)
+
+
 def wants_replication(parameters: dict[str, str]) -> bool:
     """Return whether a start-up packet asks for a logical replication connection. Raise 0A000 for a physical one."""
     if parameters.get("replication") == "database":
