@@ -16,6 +16,7 @@ from txndb.client import Connection, connect
 from txndb.shell.commands import dispatch
 from txndb.shell.completion import SqlCompleter
 from txndb.shell.display import Display
+from txndb.shell.prompt import _history
 from txndb.shell.runner import Failed, Quit, Runner
 
 Run = Callable[[str | bytes], tuple[str, str]]
@@ -181,3 +182,54 @@ def test_tab_completions_depend_on_the_surrounding_sql(
     completer = SqlCompleter(Runner(database, Display("csv", print), print, dispatch))
     found = completer.get_completions(Document(typed.replace("|", ""), typed.index("|")), CompleteEvent())
     assert [one.text for one in found] == offered
+
+
+def test_functions_and_extensions_are_listed(run):
+    output, messages = run(
+        "BEGIN; CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql AS 'SELECT 2 * n';\n\\df\n\\df chr\n"
+        "CREATE EXTENSION citext;\n\\dx ci*\n"
+    )
+    assert messages == ""
+    assert output.splitlines()[1::2] == [
+        "public,twice,integer,n integer,func",
+        "pg_catalog,chr,text,integer,func",
+        "citext,1.6,public,data type for case-insensitive character strings",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("order", "data", "loaded", "warning"),
+    [
+        (
+            "MDY",
+            "03/04/2026,a\n,b\n12/11/2026,c",
+            "2026-03-04,a",
+            "field 1, such as 03/04/2026, could also be day-first",
+        ),
+        ("MDY", "03/04/2026,a\n03/13/2026,b", "2026-03-04,a", ""),
+        ("MDY", "03/03/2026,a", "2026-03-03,a", ""),
+        ("DMY", "03/04/2026,a", "2026-04-03,a", ""),
+        ("MDY", "2026-03-04, a\n2026-03-05, b", "2026-03-04, a", "begins with a space"),
+        ("MDY", "2026-03-04, a\n2026-03-05,b", "2026-03-04, a", ""),
+    ],
+)
+def test_import_warns_about_data_that_may_have_been_misread(run, order, data, loaded, warning):
+    Path("visits.csv").write_text(f"day,name\n{data}\n")
+    output, messages = run(
+        f"BEGIN; SET datestyle = {order}; CREATE TABLE visits (day date, name text);\n"
+        "\\copy visits FROM visits.csv (FORMAT csv, HEADER)\nSELECT * FROM visits ORDER BY day LIMIT 1;"
+    )
+    assert output.splitlines()[-1] == loaded
+    assert warning in messages
+    assert bool(messages) == bool(warning)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_history_file_is_readable_only_by_its_owner(tmp_path, monkeypatch, exists):
+    path = tmp_path / "history"
+    if exists:
+        path.touch(0o644)
+    monkeypatch.setenv("TXNDB_HISTORY", str(path))
+    _history().store_string("SELECT 1")
+    assert "SELECT 1" in path.read_text()
+    assert path.stat().st_mode & 0o777 == 0o600

@@ -264,6 +264,8 @@ COMMANDS: Final = {
     "\\di": _relations("iI", "indexes"),
     "\\dv": _relations("vm", "views"),
     "\\ds": _relations("S", "sequences"),
+    "\\df": Command(describe.list_functions, "[PATTERN]", "functions, procedures and aggregates"),
+    "\\dx": Command(partial(describe.listing, describe.EXTENSIONS), "[PATTERN]", "extensions"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),

@@ -29,6 +29,22 @@ SELECT rolname AS "Role name", concat_ws(', ', CASE WHEN rolsuper THEN 'Superuse
     AS "Member of"
 FROM pg_catalog.pg_roles r WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
 
+EXTENSIONS: Final = """\
+SELECT e.extname AS "Name", e.extversion AS "Version", n.nspname AS "Schema",
+  COALESCE(pg_catalog.obj_description(e.oid, 'pg_extension'), '') AS "Description"
+FROM pg_catalog.pg_extension e JOIN pg_catalog.pg_namespace n ON n.oid = e.extnamespace
+WHERE e.extname ~ %s ORDER BY 1"""
+
+_FUNCTIONS: Final = """\
+SELECT n.nspname AS "Schema", p.proname AS "Name",
+  COALESCE(pg_catalog.pg_get_function_result(p.oid), '') AS "Result data type",
+  pg_catalog.pg_get_function_arguments(p.oid) AS "Argument data types",
+  CASE p.prokind WHEN 'a' THEN 'agg' WHEN 'w' THEN 'window' WHEN 'p' THEN 'proc' ELSE 'func' END AS "Type"
+FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
+WHERE n.nspname ~ %s AND p.proname ~ %s
+  AND (%s OR n.nspname NOT IN ('pg_catalog', 'information_schema', 'txndb_internal'))
+ORDER BY 1, 2, 4"""
+
 _RELATIONS: Final = """\
 SELECT n.nspname AS "Schema", c.relname AS "Name",
   CASE c.relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence'
@@ -106,7 +122,7 @@ def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
 
 
 def listing(query: str, runner: Runner, pattern: str) -> None:
-    """Run `query` to list the databases, schemas or roles whose names match `pattern`, and show the result."""
+    """Run `query` to list the objects, such as databases, whose names match `pattern`, and show the result."""
     runner.display.show(runner.conn.execute(query, _expressions(runner, pattern)[1:]))
 
 
@@ -114,6 +130,11 @@ def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> Non
     """List the relations whose `relkind` is among `kinds`."""
     query = _RELATIONS.format(more=(_INDEXED if "i" in kinds else "") + (_COMMENT if verbose else ""))
     runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), bool(pattern))))
+
+
+def list_functions(runner: Runner, pattern: str) -> None:
+    """List functions, procedures and aggregates. Built-in ones appear only if there is a pattern."""
+    runner.display.show(runner.conn.execute(_FUNCTIONS, (*_expressions(runner, pattern), bool(pattern))))
 
 
 def list_privileges(runner: Runner, pattern: str) -> None:

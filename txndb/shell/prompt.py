@@ -36,11 +36,13 @@ class _PasswordFreeHistory(FileHistory):
 
 
 def _history() -> History:
-    """Return the input history, which is kept in a file, or only in memory if that file cannot be written."""
+    """Return the input history. It is kept in a file that only its owner can read, or else only in memory."""
     path = os.environ.get("TXNDB_HISTORY") or os.path.expanduser("~/.txndb_history")
     try:
-        with open(path, "a", encoding="utf-8"):
-            return _PasswordFreeHistory(path)
+        os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600))
+        if os.path.isfile(path):  # The path may name the null device.
+            os.chmod(path, 0o600)
+        return _PasswordFreeHistory(path)
     except OSError:
         return InMemoryHistory()
 
