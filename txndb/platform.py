@@ -367,3 +367,28 @@ def lower_thread_priority(niceness: int) -> None:
     """Lower the calling thread's priority on Linux. Other platforms can only lower a whole process's priority."""
     if LINUX:
         os.nice(niceness)
+
+
+def thread_names() -> list[str]:
+    """Return the names of all threads of this process, including native ones. Outside Linux the list is empty."""
+    names = []
+    with suppress(OSError):
+        for task in os.listdir("/proc/self/task"):
+            with suppress(OSError):  # The thread may have ended meanwhile.
+                names.append(Path(f"/proc/self/task/{task}/comm").read_text(errors="replace").strip())
+    return names
+
+
+def after_fork_in_child(callback: Callable[[], None]) -> None:
+    """Register a function to call in every forked child. Windows cannot fork."""
+    if not WINDOWS:
+        os.register_at_fork(after_in_child=callback)
+
+
+def skip_native_exit_handlers() -> None:
+    """Make this process exit without the C handlers registered so far. Python's own shutdown still runs.
+
+    Only glibc can do this and keep the exit status.
+    """
+    if hasattr(_libc(), "on_exit"):
+        _libc().on_exit(_libc()["_exit"], None)

@@ -2,10 +2,6 @@
 
 Hosts are tried in order. A connection keeps using its host until that host fails. When it then reconnects, the failed
 host is tried last.
-
-A data directory can be locked only once, so all connections of this process to the same directory share one embedded
-node. A connection from `Connection.clone` also shares the original's node. The node stops when its last connection
-closes.
 """
 
 from __future__ import annotations
@@ -13,21 +9,16 @@ from __future__ import annotations
 import random
 import socket
 import ssl
-import threading
-from collections import deque
-from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
 from typing import Final, Protocol
 
 from txndb import platform, silence
-from txndb.client.errors import Error, InterfaceError, OperationalError, from_node, lost
-from txndb.client.handover import HandedRows
+from txndb.client.embedded_dialer import EmbeddedDialer
+from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
-from txndb.errors import TxndbError
 from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import reason_of
 
@@ -93,13 +84,6 @@ def _tune(sock: socket.socket, target: Target) -> None:
         silence.keep_probing(sock, unanswered_max=3)
     for option, value in target.tcp_options:
         platform.set_tcp_option(sock, option, value)
-
-
-class EmbeddedNode(Protocol):
-    """The interface of the node that `txndb.server.embedded.open_embedded` returns."""
-
-    def connect(self, hand_over: Callable[..., None] | None = None) -> socket.socket: ...
-    def close(self) -> None: ...
 
 
 class Dialer(Protocol):
@@ -199,87 +183,6 @@ class TcpDialer:
 
     def close(self) -> None:
         """Do nothing, because this dialer holds no resources."""
-
-
-class _SharedNode:
-    """One embedded node and how many connections use it."""
-
-    def __init__(self, node: EmbeddedNode, path: str | None, memory: str | None) -> None:
-        self.node = node
-        self.path = path
-        self.memory = memory
-        self.users = 0
-
-
-class EmbeddedDialer:
-    """A dialer for a node inside this process."""
-
-    # This table is process-wide because a process locks a directory once, so its node must be shared.
-    _open_paths: Final[dict[str, _SharedNode]] = {}
-    _lock: Final = threading.Lock()
-
-    def __init__(self, target: Target, shared: _SharedNode | None = None) -> None:
-        self._target = target
-        with self._lock:
-            self._shared: _SharedNode | None = shared or self._find(target.path, target.memory)
-            self._shared.users += 1
-
-    def _find(self, path: str | None, memory: str | None) -> _SharedNode:
-        found = self._open_paths.get(path) if path is not None else None
-        if found is None:
-            try:
-                platform.check_nodes_can_run()
-                from txndb.server.embedded import open_embedded
-
-                found = _SharedNode(open_embedded(path, memory=memory), path, memory)
-            except TxndbError as error:
-                raise from_node(error) from error
-            if path is not None:
-                self._open_paths[path] = found
-        elif memory not in (None, found.memory):
-            raise InterfaceError(f"{path} is already open in this process with memory={found.memory!r}")
-        return found
-
-    @property
-    def where(self) -> str:
-        """The node, as user@embedded/database."""
-        return f"{self._target.user}@embedded/{self._target.database}"
-
-    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """Log in to the node."""
-        shared = self._shared
-        if shared is None:
-            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
-        handed: deque[HandedRows] = deque()
-        connect = partial(shared.node.connect, lambda rows, encode: handed.append(HandedRows(rows, encode)))
-        try:
-            sock = await waiter.call(connect, socket.socket.close)
-        except TxndbError as error:
-            raise from_node(error) from error
-        wire = Wire(sock, lambda: Transport(shared.node.connect()), waiter, local=True)
-        wire.handed = handed
-        await wire.start(
-            self._target.user, self._target.password, {"database": self._target.database, **settings}
-        )
-        return wire
-
-    def share(self, database: str = "", user: str = "") -> EmbeddedDialer:
-        """Return a dialer for another connection to the same node."""
-        return EmbeddedDialer(self._target.with_login(database, user), self._shared)
-
-    def close(self) -> None:
-        """Release the node, and stop it if no other connection uses it."""
-        with self._lock:
-            shared = self._shared
-            self._shared = None
-            if shared is None:
-                return
-            shared.users -= 1
-            if shared.users:
-                return
-            if shared.path is not None:
-                del self._open_paths[shared.path]
-            shared.node.close()
 
 
 def dialer_for(target: Target) -> Dialer:

@@ -26,6 +26,7 @@ import msgspec
 
 from txndb.client import errors
 from txndb.client.dial import APPLICATION_NAME, Dialer, dialer_for
+from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import DatabaseError, InterfaceError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters, place
@@ -144,7 +145,9 @@ class ProtocolSession:
             if commit:
                 await self.commit()
             elif not self.wire.closed:
-                await self.rollback()
+                # An inherited connection must not replace the exception, such as SystemExit, that ends a child.
+                with contextlib.suppress(InterfaceError):
+                    await self.rollback()
         finally:
             await self.close()
 
@@ -223,9 +226,11 @@ class ProtocolSession:
                     raise
 
     def must_be_open(self) -> None:
-        """Raise `InterfaceError` if `close` was called."""
+        """Raise `InterfaceError` if `close` was called, or if the embedded database belongs to another process."""
         if self.closed:
             raise InterfaceError("the connection is closed")
+        if isinstance(self.dialer, EmbeddedDialer):
+            self.dialer.check_not_inherited()
 
     # statements
 

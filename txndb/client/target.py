@@ -1,8 +1,10 @@
-"""Parses the `target` argument of `connect`, which names an in-memory database, a data directory or a cluster's URL."""
+"""Parses the `target` argument of `connect`, which names an in-memory database, a data directory or a cluster."""
 
 from __future__ import annotations
 
 import os
+import re
+from contextlib import suppress
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
@@ -11,6 +13,7 @@ import msgspec
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, check_parameter
 from txndb.client.tls_options import TlsOptions
+from txndb.keyword_strings import parse_keyword_string
 
 DEFAULT_PORT: Final = 7432
 DEFAULT_USER: Final = "root"
@@ -18,6 +21,9 @@ DEFAULT_DATABASE: Final = "defaultdb"
 CONNECT_TIMEOUT_S: Final = 10.0
 _PORT_MAX: Final = 65535
 _SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
+_LIBPQ_PORT: Final = 5432
+_FIRST_KEYWORDS: Final = KEYWORDS | {"application_name", "client_encoding", "options", "database"}
+HOST_AND_PORT: Final = re.compile(r"(?:[\w.-]+|\[[0-9a-fA-F:]+\]):\d+(?:/\w+)?$")
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -53,13 +59,27 @@ class Target(msgspec.Struct, frozen=True):
 
 
 def parse_target(target: str | os.PathLike[str] | None) -> Target:
-    """Parse a target: None or ":memory:" is in memory, a URL is a cluster, and anything else is a directory."""
+    """Parse a target. None or ":memory:" is in memory, a URL or a libpq connection string is a cluster, and anything
+    else is a directory. A database that exists under the literal name always opens.
+    """
     if target is None or target == ":memory:":
         return Target()
     text = os.fspath(target)
     for scheme in _SCHEMES:
         if text.startswith(scheme):
             return _parse_url(text[len(scheme) :], scheme)
+    if not os.path.isdir(os.path.join(text, "engine")):
+        if isinstance(target, str):
+            keyword, equals, _ = text.partition("=")
+            if equals and keyword.strip().lower() in _FIRST_KEYWORDS:
+                return _parse_keywords(text)
+            if HOST_AND_PORT.match(text):
+                raise InterfaceError(
+                    f"{text!r} looks like the address of a server: "
+                    f'write "txndb://{text}" for the server, or "./{text}" for a directory'
+                )
+        with suppress(ValueError):  # An invalid character is reported below.
+            text = os.path.expanduser(text)
     if "://" in text:
         raise InterfaceError(
             f"invalid connection target {text!r}: use txndb://host:port/database or a directory"
@@ -70,12 +90,29 @@ def parse_target(target: str | os.PathLike[str] | None) -> Target:
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
 
 
+def _parse_keywords(text: str) -> Target:
+    try:
+        pairs = parse_keyword_string(text)
+    except ValueError as error:
+        raise InterfaceError(f"invalid connection string: {error}") from None
+    if any(name != name.lower() and name.lower() in _FIRST_KEYWORDS for name, _ in pairs):
+        raise InterfaceError(
+            "invalid connection string: write lower-case keywords, and separate them by spaces"
+        )
+    return _cluster_target("", pairs, _LIBPQ_PORT)
+
+
 def _parse_url(rest: str, scheme: str) -> Target:
     rest, _, query = rest.partition("?")
     authority, _, database = rest.partition("/")
     credentials, at, host_list = authority.rpartition("@")
     user, _, password = credentials.partition(":") if at else ("", "", "")
-    pairs = parse_qsl(query, keep_blank_values=True)
+    pairs = [("user", unquote(user)), ("password", unquote(password)), ("dbname", unquote(database))]
+    pairs += parse_qsl(query, keep_blank_values=True)
+    return _cluster_target(host_list, pairs, DEFAULT_PORT if scheme == "txndb://" else _LIBPQ_PORT)
+
+
+def _cluster_target(host_list: str, pairs: list[tuple[str, str]], default_port: int) -> Target:
     given = {name: value for name, value in pairs if name in KEYWORDS and value}
     for name, value in given.items():
         check_parameter(name, value)
@@ -84,10 +121,10 @@ def _parse_url(rest: str, scheme: str) -> Target:
         settings.insert(0, ("application_name", fallback))
     tcp_options = {option: int(given.get(name, 0)) for name, option in TCP_OPTIONS.items()}
     return Target(
-        hosts=_hosts(host_list, given, DEFAULT_PORT if scheme == "txndb://" else 5432),
-        user=given.get("user") or unquote(user) or DEFAULT_USER,
-        password=given.get("password") or unquote(password),
-        database=given.get("dbname") or unquote(database) or DEFAULT_DATABASE,
+        hosts=_hosts(host_list, given, default_port),
+        user=given.get("user", DEFAULT_USER),
+        password=given.get("password", ""),
+        database=given.get("dbname", DEFAULT_DATABASE),
         settings=tuple(settings),
         connect_timeout_s=float(given.get("connect_timeout", CONNECT_TIMEOUT_S)) or None,
         session_attrs=given.get("target_session_attrs", "any"),

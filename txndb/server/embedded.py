@@ -12,6 +12,7 @@ as `txndb start`, so a program and a server cannot have one directory open at th
 Invariants:
 1. `open_embedded` returns once the node can serve, or raises the start-up error.
 2. `close` is idempotent, ends every connection and waits for pending disk writes. It also runs at interpreter exit.
+3. A forked child neither runs nor closes the nodes of its parent, and does not keep their directories locked.
 """
 
 from __future__ import annotations
@@ -19,12 +20,14 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
+import ctypes
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from txndb import platform
 from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, StoreError, UnavailableError
 from txndb.ids import NodeId
@@ -72,12 +75,15 @@ class NoPeers:
 class Embedded:
     """A running embedded node. Made by `open_embedded`; `close` it, or use it as a context manager."""
 
+    _running: Final[set[Embedded]] = set()
+
     def __init__(
         self, path: Path | None, event: Callable[[str], None], memory_bytes: int | None = None
     ) -> None:
         self._memory = plan_memory(memory_bytes, has_disk=path is not None)
         self._path = path
         self._event = event
+        self._data: DataDir | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
         self._pg: PgServer | None = None
@@ -126,7 +132,19 @@ class Embedded:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    @classmethod
+    def abandon_inherited(cls) -> None:
+        """Give up the parent's nodes in a forked child."""
+        while cls._running:
+            embedded = cls._running.pop()
+            atexit.unregister(embedded.close)
+            # The node must never be freed, not even at exit, because RocksDB would write to the parent's files.
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(embedded))
+            if embedded._data is not None:
+                embedded._data.close_descriptor()
+
     def _run(self) -> None:
+        self._running.add(self)
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._serve())
@@ -135,6 +153,7 @@ class Embedded:
                 self._event(f"the embedded node failed: {e}")
             self._error = e
         finally:
+            self._running.discard(self)
             self._started.set()
 
     async def _serve(self) -> None:
@@ -148,7 +167,12 @@ class Embedded:
                 "with --processes",
                 hint=hint,
             )
-        data = DataDir.open(self._path) if self._path is not None else None
+        if self._path is not None:
+            from txndb.storage.rocks_threads import THREAD_POOLS
+
+            THREAD_POOLS.check_usable(str(self._path))
+            self._data = DataDir.open(self._path)
+        data = self._data
         async with contextlib.AsyncExitStack() as stack:
             if data is not None:
                 stack.callback(data.close)
@@ -186,6 +210,9 @@ class Embedded:
         self._error = error
         if self._loop is not None and self._stop is not None:
             self._loop.call_soon_threadsafe(self._stop.set)
+
+
+platform.after_fork_in_child(Embedded.abandon_inherited)
 
 
 def open_embedded(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import os
-import re
 import shutil
 import sys
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ from typing import Final
 import click
 
 from txndb.client import Connection, Error
+from txndb.client.target import HOST_AND_PORT
 from txndb.shell.commands import dispatch
 from txndb.shell.display import Display
 from txndb.shell.output import FORMATS
@@ -21,13 +21,12 @@ from txndb.shell.runner import Failed, Quit, Runner, explain
 from txndb.shell.script import Script, decoded
 
 DEFAULT_TARGET: Final = "txndb://127.0.0.1:7432/defaultdb"
-_HOST_PORT: Final = re.compile(r"(?:[\w.-]+|\[[0-9a-fA-F:]+\]):\d+(?:/\w+)?$")
 
 
 def open_target(target: str | None) -> Connection:
     """Connect to what the command line names: a URL, host:port, a directory, :memory:, or by default a local node."""
     chosen = target or os.environ.get("TXNDB_URL") or DEFAULT_TARGET
-    if _HOST_PORT.match(chosen):
+    if HOST_AND_PORT.match(chosen):
         chosen = f"txndb://{chosen}"
     return log_in(chosen)
 

@@ -6,7 +6,6 @@ Their `name` stays "postgresql", so that Alembic, `postgresql_where=` and `with_
 from __future__ import annotations
 
 import threading
-import weakref
 from typing import Any, Final
 
 from sqlalchemy import event, pool
@@ -49,13 +48,6 @@ class _EmbeddedNodes:
             while self._dialers:
                 self._dialers.popitem()[1].close()
 
-    def release_later(self) -> None:
-        """Run `release` in a new thread. The garbage collector may call this in the node's own thread or while a lock
-        is held, where stopping the node would deadlock.
-        """
-        if self._dialers:
-            threading.Thread(target=self.release, name="txndb-release").start()
-
 
 class _ExecutionContext(PGExecutionContext):
     def create_server_side_cursor(self) -> Any:
@@ -79,7 +71,6 @@ class TxndbDialect(PGDialect):
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)  # type: ignore[no-untyped-call]
         self._nodes = _EmbeddedNodes()
-        weakref.finalize(self, self._nodes.release_later).atexit = False
 
     @classmethod
     def import_dbapi(cls) -> Any:

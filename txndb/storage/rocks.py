@@ -55,6 +55,7 @@ from txndb.platform import flush_drive_cache
 from txndb.storage.engine import DELETE, PUT, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
 from txndb.storage.rocks_space import SpaceReclaimer
+from txndb.storage.rocks_threads import THREAD_POOLS
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
@@ -366,6 +367,8 @@ class RocksEngine:
 
     def close(self) -> None:
         """Sync the engine unless it has failed, and release the directory's lock."""
+        if self._closed:
+            return
         self._closed = True
         if not self._failed:
             self.sync()
@@ -373,6 +376,7 @@ class RocksEngine:
             self._db.close()
         except Exception as error:  # the binding raises plain Exception
             raise self._poison("the close", error) from error
+        THREAD_POOLS.remove_store()
 
     def _poison(self, what: str, error: Exception) -> StoreError:
         self._failed = f"{what} of the store in {self._path} failed: {_words(error)}"
@@ -397,10 +401,12 @@ def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float
 
 
 def _open(path: str, options: Options) -> Rdict:
+    THREAD_POOLS.add_store(path)
     try:
         # Unless the column family is named, the binding takes its options from the store, without filter and cache.
         return Rdict(path, options, column_families={"default": options})
     except Exception as error:  # the binding raises plain Exception
+        THREAD_POOLS.remove_store()
         text = _words(error)
         if text.startswith("Corruption"):
             raise _unreadable(path, error) from error

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import shlex
 from typing import Final, Protocol
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
@@ -16,6 +15,7 @@ from txndb.client.dial import TcpDialer
 from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
 from txndb.client.wire import RawResult, chunks_of
+from txndb.keyword_strings import parse_keyword_string
 from txndb.pgwire import frontend
 
 _RUN: Final = frontend.execute("") + frontend.SYNC
@@ -66,9 +66,7 @@ def _as_libpq_reads(url: str) -> str:
         given.pop("port", None)
     written = {"user": parts.username, "password": parts.password, "dbname": parts.path[1:]}
     given |= {name: unquote(value) for name, value in written.items() if value}
-    given.update(
-        parse_qsl(parts.query) if "://" in url else (word.partition("=")[::2] for word in shlex.split(url))
-    )
+    given.update(parse_qsl(parts.query) if "://" in url else parse_keyword_string(url))
     given.setdefault("dbname", given.get("user", ""))
     return f"{parts.scheme}://{address}/?{urlencode(given)}"
 

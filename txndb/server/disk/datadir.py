@@ -44,7 +44,7 @@ class DataDir:
 
     def __init__(self, path: Path, lock_fd: int) -> None:
         self.path = path
-        self._lock_fd = lock_fd
+        self._lock_fd: int | None = lock_fd
 
     @classmethod
     def open(cls, path: Path) -> DataDir:
@@ -71,7 +71,8 @@ class DataDir:
             os.close(fd)
             raise StoreError(
                 f"the data directory {path} is in use by another node"
-                + (f" (process {holder})" if holder else "")
+                + (f" (process {holder})" if holder else ""),
+                hint="To share a database among processes, serve it with txndb start and connect by its URL.",
             ) from None
         try:
             os.ftruncate(fd, 0)
@@ -117,7 +118,17 @@ class DataDir:
             OSError
         ):  # an embedded node creates files with its program's umask, inside private directories
             _make_private(self.path)
-        os.close(self._lock_fd)
+        if self._lock_fd is not None:
+            # Closing would not release the lock while a forked child still has the descriptor.
+            fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
+        self.close_descriptor()
+
+    def close_descriptor(self) -> None:
+        """Close the lock's file. In a forked child, this leaves the lock to the parent alone."""
+        lock_fd = self._lock_fd
+        self._lock_fd = None
+        if lock_fd is not None:
+            os.close(lock_fd)
 
 
 def read_addresses(directory: Path) -> dict[str, str]:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from txndb.errors import SqlError, sql_error
+from txndb.keyword_strings import parse_keyword_string
 from txndb.sqlstate import SqlState
 
 CONNINFO_CHARS_MAX: Final = 8192
@@ -40,8 +41,6 @@ _SESSION_SETTINGS: Final = {
 }
 """These make values unambiguous (rule X24). A policy that would hide rows from a copy causes an error instead."""
 
-_PAIR: Final = re.compile(r"(\w++)\s*+=\s*+(?:'((?:\\.|[^'\\])*+)'|(?!')((?:\\.|[^\s\\])*+))\s*+", re.DOTALL)
-_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _URL: Final = re.compile(r"postgres(?:ql)?://(?:([^@/]*+)@)?([^@/?]*+)(?:/([^@?]*+))?(?:\?(.*+))?", re.DOTALL)
 
 
@@ -105,14 +104,11 @@ def _quote(value: str) -> str:
     return value if escaped.split() == [value] else f"'{escaped}'"
 
 
-def _parse_keywords(text: str) -> Iterator[tuple[str, str]]:
-    position = len(text) - len(text.lstrip())
-    while position < len(text):
-        match = _PAIR.match(text, position)
-        if match is None:
-            raise _invalid(f"expected keyword=value at character {position + 1}")
-        yield match[1], _ESCAPE.sub(r"\1", match[2] or match[3] or "")
-        position = match.end()
+def _parse_keywords(text: str) -> list[tuple[str, str]]:
+    try:
+        return parse_keyword_string(text)
+    except ValueError as error:
+        raise _invalid(str(error)) from None
 
 
 def _parse_url(text: str) -> Iterator[tuple[str, str]]:

@@ -1,0 +1,56 @@
+"""A program that forks around embedded databases in its working directory. `test_embedded.py` runs it."""
+
+import os
+import signal
+import sys
+
+import pytest
+
+import txndb
+
+
+def in_child(work):
+    """Run `work` in a forked child, which then shuts its interpreter down like any program."""
+    child = os.fork()
+    if not child:
+        signal.alarm(60)
+        work()
+        sys.exit(7)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+
+
+def add_row(path):
+    with txndb.connect(path) as conn:
+        conn.execute("CREATE TABLE IF NOT EXISTS t (a int); INSERT INTO t VALUES (1)")
+        return conn.execute("SELECT count(*) FROM t").fetchone()[0]
+
+
+def use_inherited(conn):
+    for use in (lambda: conn.execute("SELECT 1"), conn.commit, conn.clone):
+        with pytest.raises(txndb.InterfaceError, match="forked process"):
+            use()
+    conn.close()
+    for path in ("parent", "other"):
+        with pytest.raises(txndb.OperationalError, match="spawn"):
+            txndb.connect(path)
+    assert not os.path.exists("other")
+    assert add_row(None) == 1
+
+
+def main():
+    add_row("parent")
+    in_child(lambda: add_row("parent"))
+    with txndb.connect("parent") as conn:
+        conn.execute("INSERT INTO t VALUES (3)")
+        in_child(lambda: use_inherited(conn))
+        in_child(lambda: None)
+        reading, writing = os.pipe()
+        if not os.fork():
+            os.close(writing)
+            os.read(reading, 1)  # This worker lives as long as its parent.
+            os._exit(0)
+    print(add_row("parent"))
+
+
+if __name__ == "__main__":
+    main()

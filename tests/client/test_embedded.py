@@ -1,0 +1,75 @@
+"""Tests of how an embedded database is named, and of what happens to it at a fork or when nobody closes it."""
+
+import gc
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import txndb
+from txndb.client.target import parse_target
+from txndb.server.disk.datadir import DataDir
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
+def test_forked_children_work_or_fail_at_once_and_leave_the_parent_alone(tmp_path):
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.stdout, result.stderr) == ("4\n", "")
+
+
+@pytest.mark.parametrize("is_in_cycle", [False, True])
+def test_dropped_connection_rolls_back_and_frees_its_directory(tmp_path, monkeypatch, is_in_cycle):
+    monkeypatch.setattr("txndb.client.embedded_dialer.RELEASE_WAIT_S", 60)
+    first = txndb.connect(tmp_path, autocommit=True)
+    first.execute("CREATE TABLE t (a int PRIMARY KEY)")
+    first.clone().execute("BEGIN; INSERT INTO t VALUES (1)")
+    assert first.execute("INSERT INTO t VALUES (1)").rowcount == 1
+    if is_in_cycle:
+        first.cycle = first
+    del first
+    if is_in_cycle:
+        gc.collect()
+    DataDir.open(tmp_path).close()
+
+
+def test_libpq_string_means_the_same_as_a_url():
+    text = r" host=a,b port = 1,2 user=app password='x \' ://y' dbname=shop sslmode=require txndb.some=1"
+    url = "postgresql://app:x%20'%20%3A%2F%2Fy@a:1,b:2/shop?sslmode=require&txndb.some=1"
+    assert parse_target(text) == parse_target(url)
+
+
+@pytest.mark.parametrize(
+    ("target", "message"),
+    [
+        ("host=a password='sesame", "expected keyword=value at character 8"),
+        ("Host=a;Password=sesame", "lower-case keywords"),
+        ("localhost:7432", "txndb://localhost:7432"),
+        ("[::1]:7432/shop", "address of a server"),
+    ],
+)
+def test_mistyped_address_is_not_taken_for_a_directory(target, message):
+    with pytest.raises(txndb.InterfaceError, match=message) as caught:
+        parse_target(target)
+    assert "sesame" not in str(caught.value)
+
+
+def test_home_directory_is_expanded(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert parse_target("~/bank").path == parse_target(Path("~/bank")).path == str(tmp_path / "bank")
+
+
+@pytest.mark.parametrize("name", ["host=a password=b", "localhost:7432", "~/bank"])
+def test_existing_database_keeps_a_name_that_looks_like_something_else(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    DataDir.open(tmp_path / name).close()
+    assert parse_target(name).path == str(tmp_path / name)
+
+
+def test_start_up_options_that_set_nothing_cause_a_warning():
+    with txndb.connect(options={"options": "-c work_mem=7MB statement_timeout=5s -c lock_timeout"}) as conn:
+        assert conn.notices == [
+            "WARNING:  ignoring invalid start-up options: statement_timeout=5s -c lock_timeout"
+        ]
+        assert conn.execute("SHOW work_mem").fetchall() == [("7MB",)]
