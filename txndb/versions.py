@@ -152,3 +152,5 @@ class Since:
     """Nodes report their recent lock waits and aborts to each other."""
     LOGICAL_REPLICATION: Final = 13
     """Publications, replication slots and subscriptions, and the requests that read changes (rule X18)."""
+    LTREE: Final = 13
+    """The extension ltree, with columns and indexes of its types."""

@@ -8,6 +8,7 @@ from types import ModuleType
 import click
 
 from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.sql.catalog_comparison import KNOWN
 from txndb.cluster.placement import values
 from txndb.cluster.policy import ClusterSettings, Zone
 from txndb.limits import CEILINGS, NodeLimits
@@ -40,7 +41,7 @@ SUBJECTS = {
     "Access privileges": "acl",
     "Aggregates": "aggregates statistics ordered_sets",
     "Window functions": "window",
-    "Other functions": "extensions",
+    "Other functions": "extensions uuids",
 }
 CATEGORIES = {
     "N": "number",
@@ -310,7 +311,25 @@ def system_tables():
     )
 
 
+def catalog_differences():
+    def rows(kind, field):
+        return [(", ".join(map(code, entry[field])), entry["reason"]) for entry in KNOWN[kind]]
+
+    return page(
+        "Differences in the system catalog",
+        """A test creates objects of every kind on txndb and on PostgreSQL 15, and compares their rows in `pg_catalog`
+        and `information_schema`, with oids resolved to names. It leaves out the rows of built-in objects, the views of
+        statistics and activity, and the text of `pg_node_tree` values.""",
+        "## Rows and columns",
+        table(("Where", "Reason"), rows("relations", "rows")),
+        "## Missing functions, operators and casts",
+        """These exist in PostgreSQL for types that txndb has. Functions are compared by name and number of arguments,
+        without the support functions of types, operators and indexes. `*` stands for any text.""",
+        table(("Names", "Reason"), rows("built_ins", "patterns")),
+    )
+
+
 PAGES = {
     one.__name__.replace("_", "-"): one
-    for one in (functions, types, settings, commands, metrics, system_tables)
+    for one in (functions, types, settings, commands, metrics, system_tables, catalog_differences)
 }

@@ -12,6 +12,7 @@ the first type that it is coerced to.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import msgspec
 
@@ -273,6 +274,16 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
     return found
 
 
+_STANDARD_DOMAINS: Final[dict[str, tuple[str, list[int]]]] = {
+    "cardinal_number": ("int4", []),
+    "character_data": ("varchar", []),
+    "sql_identifier": ("name", []),
+    "time_stamp": ("timestamptz", [2]),
+    "yes_or_no": ("varchar", [3]),
+}
+"""The domains of information_schema are other names for these types and modifiers."""
+
+
 def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
     if len(modifiers) != len(name.modifiers):
@@ -288,6 +299,9 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
             message = f'type modifier is not allowed for type "{name.name}"'
             raise sql_error(SqlState.SYNTAX_ERROR, message, position=name.pos)
         return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
+    if name.parts[0] == "information_schema" and name.name in _STANDARD_DOMAINS and not modifiers:
+        base, modifiers = _STANDARD_DOMAINS[name.name]
+        name = msgspec.structs.replace(name, parts=(base,))
     if len(name.parts) > 1 and names_member_type(st.naming, name.parts):
         name = msgspec.structs.replace(name, parts=name.parts[-1:])
     if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:

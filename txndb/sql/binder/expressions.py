@@ -591,9 +591,12 @@ class ExprBinder:
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
     def _quantified_array(self, node: ast.QuantifiedArray) -> Expr:
-        return self._quantify(
-            node.op, self.bind(node.left), self.bind(node.array), node.quantifier == "ALL", node.pos
-        )
+        left = self.bind(node.left)
+        array = self.bind(node.array)
+        every = node.quantifier == "ALL"
+        if node.op == ("<>" if every else "=") and (test := fns.array_as_in_list(self.st, left, array)):
+            return Not(BOOL, test) if every else test
+        return self._quantify(node.op, left, array, every, node.pos)
 
     def _quantify(self, op: str, left: Expr, array: Expr, every: bool, position: int) -> Expr:
         if array.type.oid == UNKNOWN.oid:

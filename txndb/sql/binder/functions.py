@@ -34,7 +34,20 @@ from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
-from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Param, Untyped, columns_of
+from txndb.sql.plan.expr import (
+    Aggregate,
+    Call,
+    Col,
+    Const,
+    Expr,
+    InList,
+    MakeArray,
+    Or,
+    Param,
+    Untyped,
+    columns_of,
+    is_volatile,
+)
 from txndb.sql.types import bits
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
@@ -238,6 +251,22 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
     if plain_equality(target) and all(_is_alike(side.type, target) for side in sides):
         return (InList(BOOL, coerce(st, arg, target, Coercion.IMPLICIT), tuple(constants)),), others
     return tuple(make_operator(st, "=", arg, item) for item in constants), others
+
+
+def array_as_in_list(st: BindContext, column: Expr, array: Expr) -> Expr | None:
+    """Bind `column = ANY (ARRAY[constants])` over strings or enums as the IN list that a dump spells this way.
+
+    The predicate of a restored index then still matches the application's queries. Return None for other operands.
+    """
+    if not (isinstance(column, Col) and column.type.category in "SE" and isinstance(array, MakeArray)):
+        return None
+    items = list(array.children())
+    if len(items) < 2 or columns_of(array) or is_volatile(array):
+        return None
+    if any(item.type.oid != column.type.oid for item in items):
+        return None
+    tests, _ = in_list(st, column, items)
+    return tests[0] if len(tests) == 1 else Or(BOOL, tests)
 
 
 def _is_alike(one: SqlType, other: SqlType) -> bool:

@@ -21,7 +21,7 @@ from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
 from txndb.sql.functions import resolve
 from txndb.sql.functions.lookup import not_unique
-from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS, NEWER_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import (
@@ -145,7 +145,8 @@ def choose_overload(
     names = argument_names(call)
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
-    if _is_not_installed(st, call.name[-1]) and (found := _best(call, candidates, actual, domains)):
+    prefers_own = call.name[-1] in NEWER_NAMES or _is_not_installed(st, call.name[-1])
+    if prefers_own and (found := _best(call, candidates, actual, domains)):
         return found
     may_be_built_in = len(call.name) == 1 or (
         call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)

@@ -20,7 +20,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse, quote_literal
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.types import EvalContext
-from txndb.sql.types.core import is_type_name
+from txndb.sql.types.core import is_type_name, type_by_oid
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.zones import session_zone
 
@@ -133,6 +133,8 @@ class SqlRestorer(Restorer):
                 return ast.Literal("integer", int(text)) if text.isdigit() else node
             case ast.Cast(arg=ast.Literal(kind="string", value=text), type=ast.TypeName(name="boolean")):
                 return ast.Literal("boolean", text == "t")
+            case ast.InList():
+                return in_list_as_array(self.owner, node)
             case ast.SortKey():
                 return replace(node, expr=_as_key(node.expr))
             case ast.Select():
@@ -149,6 +151,27 @@ class SqlRestorer(Restorer):
                 if isinstance(first, ast.Select) and tuple(t.alias for t in first.targets) == alias.columns:
                     return replace(node, alias=ast.Alias(alias.name))
         return node
+
+
+def in_list_as_array(owner: object, node: ast.Node) -> ast.Node:
+    """Spell `column IN (constants)` as PostgreSQL does, with ANY and an array. Return other nodes unchanged.
+
+    This is done for a string or enum column of `owner` and constants of its type, where both forms bind alike.
+    """
+    match node:
+        case ast.InList(arg=ast.ColumnRef(parts=(name,)), items=(_, _, *_)) if isinstance(owner, TableDesc):
+            column = owner.column(name)
+        case _:
+            return node
+    oids = {
+        item.type.oid if isinstance(item, ast.Cast) and isinstance(item.arg, ast.Literal) else 0
+        for item in node.items
+    }
+    if column is None or oids != {column.type_oid} or type_by_oid(column.type_oid).category not in "SE":
+        return node
+    if node.negated:
+        return ast.QuantifiedArray("<>", "ALL", node.arg, ast.ArrayExpr(node.items))
+    return ast.QuantifiedArray("=", "ANY", node.arg, ast.ArrayExpr(node.items))
 
 
 def _with_operator_schema(expr: ast.Expr, schema: str) -> ast.Expr:

@@ -59,7 +59,7 @@ from txndb.sql.plan.expr import (
     Param,
     walk,
 )
-from txndb.sql.types.core import BOOL, HALFVEC, HSTORE, TEXT, VECTOR, type_by_oid
+from txndb.sql.types.core import BOOL, TEXT, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.versions import Since
@@ -224,7 +224,7 @@ def _may_be_unknown(expr: Expr) -> bool:
     """
     nodes = (expr, *expr.children())
     unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
-    return len(nodes) > 1 and not unproven.isdisjoint((HSTORE.oid, VECTOR.oid, HALFVEC.oid))
+    return len(nodes) > 1 and any(type_extension(oid) in ("hstore", "ltree", "vector") for oid in unproven)
 
 
 class _Writer:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hmac
 import re
-import uuid
 from array import array
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -12,13 +11,13 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sql.functions import embeddings, hstore, passwords, unaccent
+from txndb.sql.functions import embeddings, hstore, ltree, passwords, unaccent, uuids
 from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
 from txndb.sql.functions.string import as_rows
 from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY, UUID
+from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
 from txndb.sqlstate import SqlState
@@ -121,36 +120,6 @@ def _pgcrypto() -> Iterator[Builtin]:
     yield Function("gen_salt", (TEXT, INT4), TEXT, passwords.make_salt, optional=1, needs="rand")
 
 
-def _uuid_v1(ctx: EvalContext) -> bytes:
-    """Return a version 1 UUID with a random node address."""
-    ticks = ctx.now_us() * 10 + 0x01BFBE4F4A0D2000  # from 1582 to 2000, in units of 100 ns
-    clock = ctx.random_bytes(2)
-    node = bytearray(ctx.random_bytes(6))
-    node[0] |= 1  # No real address has the multicast bit.
-    head = (ticks & 0xFFFFFFFF, ticks >> 32 & 0xFFFF, ticks >> 48 & 0x0FFF | 0x1000)
-    return uuid.UUID(fields=(*head, clock[0] & 0x3F | 0x80, clock[1], int.from_bytes(node, "big"))).bytes
-
-
-def _uuid_v4(ctx: EvalContext) -> bytes:
-    return uuid.UUID(bytes=ctx.random_bytes(16), version=4).bytes
-
-
-def _uuid_from_name(make: Callable[[uuid.UUID, str], uuid.UUID], namespace: bytes, name: str) -> bytes:
-    return make(uuid.UUID(bytes=namespace), name).bytes
-
-
-def _uuid_ossp() -> Iterator[Builtin]:
-    yield Function("uuid_generate_v1", (), UUID, _uuid_v1, needs="rand", aliases=("uuid_generate_v1mc",))
-    yield Function("uuid_generate_v3", (UUID, TEXT), UUID, partial(_uuid_from_name, uuid.uuid3))
-    yield Function("uuid_generate_v4", (), UUID, _uuid_v4, needs="rand")
-    yield Function("uuid_generate_v5", (UUID, TEXT), UUID, partial(_uuid_from_name, uuid.uuid5))
-    yield Function("uuid_nil", (), UUID, lambda: bytes(16))
-    yield Function("uuid_ns_dns", (), UUID, lambda: uuid.NAMESPACE_DNS.bytes)
-    yield Function("uuid_ns_url", (), UUID, lambda: uuid.NAMESPACE_URL.bytes)
-    yield Function("uuid_ns_oid", (), UUID, lambda: uuid.NAMESPACE_OID.bytes)
-    yield Function("uuid_ns_x500", (), UUID, lambda: uuid.NAMESPACE_X500.bytes)
-
-
 @dataclass(frozen=True)
 class Extension:
     """An extension that CREATE EXTENSION can install.
@@ -195,7 +164,9 @@ _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,
     Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto),
-    Extension("uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", _uuid_ossp),
+    Extension(
+        "uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", uuids.ossp_members
+    ),
     Extension(
         "citext", 13566, ("1.4", "1.5", "1.6"), "data type for case-insensitive character strings", _citext
     ),
@@ -220,6 +191,14 @@ _AVAILABLE: Final = (
         "data type for storing sets of (key, value) pairs",
         hstore.members,
     ),
+    _added(
+        "ltree",
+        13574,
+        ("1.1", "1.2"),
+        "data type for hierarchical tree-like structures",
+        ltree.members,
+        since=Since.LTREE,
+    ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(
         "vector",
@@ -231,7 +210,6 @@ _AVAILABLE: Final = (
 )
 EXTENSIONS: Final = {one.name: one for one in _AVAILABLE}
 EXTENSIONS_BY_ID: Final = {one.id: one for one in _AVAILABLE}
-BUILTINS: Final[tuple[Builtin, ...]] = (
-    *(replace(member, extension=one.name) for one in _AVAILABLE for member in one.members()),
-    Function("gen_random_uuid", (), UUID, _uuid_v4, needs="rand"),
+BUILTINS: Final[tuple[Builtin, ...]] = tuple(
+    replace(member, extension=one.name) for one in _AVAILABLE for member in one.members()
 )

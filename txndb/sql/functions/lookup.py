@@ -84,13 +84,15 @@ def _bind_types(overload: B, actual: Types) -> B:
 def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
     """Choose the best overload for the argument types `oids`, or return None if none fits.
 
-    If the call is ambiguous, try again without the overloads of the hstore and vector extensions. These are available
+    If the call is ambiguous, try again without the overloads of hstore, ltree and vector. These are available
     even when the extension is not installed, so they must not make an otherwise valid call ambiguous.
     """
     try:
         return choose(candidates, oids)
     except AmbiguousError:
-        if found := choose([one for one in candidates if one.extension not in ("hstore", "vector")], oids):
+        if found := choose(
+            [one for one in candidates if one.extension not in ("hstore", "ltree", "vector")], oids
+        ):
             return found
         raise
 

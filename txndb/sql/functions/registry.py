@@ -28,6 +28,7 @@ from txndb.sql.functions import (
     statistics,
     string,
     text_search,
+    uuids,
     window,
 )
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction, WindowFunction
@@ -57,6 +58,7 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
     *statistics.BUILTINS,
     *string.BUILTINS,
     *text_search.BUILTINS,
+    *uuids.BUILTINS,
     *window.BUILTINS,
 )
 
@@ -115,6 +117,8 @@ EXTENSION_NAMES: Final = frozenset(
     name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )
 """The names of the functions that only an extension has."""
+NEWER_NAMES: Final = frozenset(function.name for function in uuids.AFTER_POSTGRESQL_15)
+"""The names of functions that PostgreSQL 15 lacks. Many schemas define their own, which take precedence."""
 
 
 def function_exists(name: str) -> bool:

@@ -140,8 +140,8 @@ def _outside_trigger() -> None:
 TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column")
 BUILTINS: Final[tuple[Builtin, ...]] = (
     *(Function(name, (), TRIGGER, _outside_trigger, volatility="v") for name in TRIGGER_FUNCTIONS),
-    Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches),
-    Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches)),
+    Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches, aliases=("@@@",)),
+    Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches), aliases=("@@@",)),
     Operator("@@", (TEXT, TSQUERY), BOOL, _default_config(_text_matches), needs="session"),
     Operator("@@", (TEXT, TEXT), BOOL, _default_config(_plain_matches), needs="session"),
     Operator("||", (TSVECTOR, TSVECTOR), TSVECTOR, vectors.concatenate),

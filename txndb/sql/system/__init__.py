@@ -58,6 +58,7 @@ from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, Row, read_relations, virtual_table
+from txndb.sql.system.view_functions import view_functions
 
 _MODULES: Final = (
     activity,
@@ -109,6 +110,8 @@ def catalog_functions() -> list[CatalogFunction]:
         *sizes.size_functions(),
         *statements.statement_functions(),
         *table_statistics.counter_functions(),
+        *view_functions(),
+        routines.ARGUMENT_DEFAULT,
     ]
 
 

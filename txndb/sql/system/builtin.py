@@ -93,8 +93,36 @@ OPERATOR_CLASSES: Final = (
     (10043, "varbit_ops", 2002, 1562, "varbit_ops"),
     (10069, "enum_ops", 3522, 3500, "enum_ops"),
     (10076, "range_ops", 3901, 3831, "range_ops"),
+    (10007, "char_ops", 429, 18, "char_ops"),
+    (10024, "macaddr_ops", 1984, 829, "macaddr_ops"),
+    (10026, "macaddr8_ops", 3371, 774, "macaddr8_ops"),
+    (10034, "record_ops", 2994, 2249, "record_ops"),
+    (10047, "money_ops", 2099, 790, "money_ops"),
+    (10050, "tid_ops", 2789, 27, "tid_ops"),
+    (10067, "pg_lsn_ops", 3253, 3220, "pg_lsn_ops"),
+    (10071, "tsvector_ops", 3626, 3614, "tsvector_ops"),
+    (10074, "tsquery_ops", 3683, 3615, "tsquery_ops"),
+    (10080, "multirange_ops", 4199, 4537, "multirange_ops"),
+    (14240, "citext_ops", 0, 13900, ""),
+    (14241, "vector_ops", 0, 13902, ""),
+    (14242, "btree_hstore_ops", 0, 13904, ""),
+    (14243, "halfvec_ops", 0, 13906, ""),
+    (14244, "ltree_ops", 0, 13908, ""),
 )
-OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPERATOR_CLASSES} | {1043: 3126}
+OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPERATOR_CLASSES} | {
+    1043: 3126,
+    650: 10015,
+}
+_OPERATOR_CLASS_BY_CATEGORY: Final = {"A": 10000, "C": 10034, "E": 10069, "R": 10076}
+_MULTIRANGE_CLASS: Final = 10080
+
+
+def btree_class(type_oid: int) -> int:
+    """Return the oid of a type's default B-tree operator class, or 0 if it has none."""
+    if type_oid in MULTIRANGES:
+        return _MULTIRANGE_CLASS
+    generic = _OPERATOR_CLASS_BY_CATEGORY.get(type_by_oid(type_oid).category, 0)
+    return OPERATOR_CLASS_BY_TYPE.get(type_oid, generic)
 
 
 class TypeFacts(msgspec.Struct, frozen=True):
@@ -398,7 +426,8 @@ class Builtins:
             )
             row |= self._domain_columns(view, stored) if stored.base_oid else {}
             yield {**row, "typrelid": stored.id * stored.composite, "typacl": acl_texts(view, stored.acl)}
-            yield self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
+            array = self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
+            yield {**array, "typcollation": row["typcollation"]}
 
     def _domain_columns(self, view: View, stored: TypeDesc) -> Row:
         """Return the pg_type columns in which a domain's row differs from the row of its base type."""
@@ -493,11 +522,12 @@ def pg_cast(view: View) -> Iterator[Row]:
 
 def pg_opclass(view: View) -> Iterator[Row]:
     """List the operator classes: each type's default B-tree class, the pattern classes, and those of other methods."""
-    rows = [
-        (oid, "btree", name, family, type_oid, True, "")
-        for oid, name, family, type_oid, _ in OPERATOR_CLASSES
-    ]
     unlisted = view.unlisted
+    rows = [
+        (oid, "btree", name, family, type_oid, True, type_extension(type_oid))
+        for oid, name, family, type_oid, _ in OPERATOR_CLASSES
+        if type_extension(type_oid) not in unlisted
+    ]
     listed = (one for one in CLASSES.values() if one.extension not in unlisted)
     rows += [(c.oid, c.method, c.name, 0, c.type_oid, c.is_default, c.extension) for c in listed]
     rows += [
@@ -518,7 +548,7 @@ def pg_opclass(view: View) -> Iterator[Row]:
 
 
 def pg_opfamily(view: View) -> Iterator[Row]:
-    for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES}.items()):
+    for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES if family}.items()):
         yield {
             "oid": oid,
             "opfmethod": 403,

@@ -10,6 +10,7 @@ from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
     ColumnDesc,
     ExtensionDesc,
+    FunctionDesc,
     SchemaDesc,
     SchemaObject,
     SequenceDesc,
@@ -20,11 +21,12 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.registry import OPERATORS
-from txndb.sql.system.builtin import LANGUAGES, Builtins, operator_oid
+from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, operator_oid
 from txndb.sql.system.extensions import extension_oid
 from txndb.sql.system.objects import check_oid, default_oid, has_default
-from txndb.sql.system.relations import Row, View, catalog_oid, handle
-from txndb.sql.types.core import DEFINITIONS
+from txndb.sql.system.relations import Row, View, catalog_oid
+from txndb.sql.system.view_origins import rule_action
+from txndb.sql.types.core import DEFINITIONS, ROW_TYPES, type_extension
 from txndb.sql.types.operator_classes import CLASSES
 
 _SELECT_EVENT: Final = "1"
@@ -46,7 +48,7 @@ def pg_rewrite(view: View) -> Iterator[Row]:
             "ev_enabled": "O",
             "is_instead": True,
             "ev_qual": "<>",
-            "ev_action": handle("RULE", found.id, 0),
+            "ev_action": rule_action(view.catalog, found),
         }
 
 
@@ -98,6 +100,8 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
         (one.extension, "pg_operator", operator_oid(one)) for found in OPERATORS.values() for one in found
     )
     yield from ((one.extension, "pg_opclass", one.oid) for one in CLASSES.values())
+    for type_oid, class_oid in OPERATOR_CLASS_BY_TYPE.items():
+        yield type_extension(type_oid), "pg_opclass", class_oid
 
 
 def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
@@ -125,13 +129,7 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
     ):
         own = _located(catalog, Address(found.id))
         yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
-        if isinstance(found, TypeDesc):
-            yield _row(("pg_type", found.oid + 1, 0), own, "i")
-        if isinstance(found, TableDesc | ViewDesc) and found.query:
-            yield _row(("pg_rewrite", found.id, 0), own, "i")
-        for index in found.named_indexes if isinstance(found, TableDesc) else ():
-            if index.constraint:
-                yield _row(("pg_class", index.id, 0), ("pg_constraint", index.id, 0), "i")
+        yield from _implicit_dependencies(found, own)
         for source, target, automatic in dict.fromkeys(edges_of(found)):
             if source.part == "default" and not has_default(_column(found, source.key)):
                 continue
@@ -146,6 +144,29 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
             yield _row(
                 _located(catalog, source), _located(catalog, target), "i" if is_identity else "na"[automatic]
             )
+
+
+def _implicit_dependencies(owner: SchemaObject, own: Location) -> Iterator[Row]:
+    """Yield the dependencies that txndb need not track, mostly because both objects share a descriptor."""
+    if isinstance(owner, TypeDesc):
+        yield _row(("pg_type", owner.oid + 1, 0), own, "i")
+        if owner.composite:
+            yield _row(("pg_class", owner.id, 0), own, "i")
+        for place in range(len(owner.checks)):
+            yield _row(("pg_constraint", check_oid(owner, place), 0), own, "a")
+    if isinstance(owner, FunctionDesc) and owner.language == "plpgsql":
+        yield _row(own, ("pg_language", LANGUAGES["plpgsql"], 0), "n")
+    if isinstance(owner, TableDesc | ViewDesc):
+        row_type = ROW_TYPES + 2 * owner.id
+        yield _row(("pg_type", row_type, 0), own, "i")
+        yield _row(("pg_type", row_type + 1, 0), ("pg_type", row_type, 0), "i")
+        if owner.query:
+            yield _row(("pg_rewrite", owner.id, 0), own, "i")
+        for trigger in owner.triggers:
+            yield _row(("pg_trigger", trigger.id, 0), own, "a")
+    for index in owner.named_indexes if isinstance(owner, TableDesc) else ():
+        if index.constraint:
+            yield _row(("pg_class", index.id, 0), ("pg_constraint", index.id, 0), "i")
 
 
 def _of_publications(catalog: Catalog, database_id: int) -> Iterator[Row]:

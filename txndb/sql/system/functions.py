@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
@@ -78,6 +78,7 @@ from txndb.sql.types.core import (
     TEXT_ARRAY,
     TIMESTAMPTZ,
     USER_TYPES,
+    VOID,
     array_of,
     format_type,
 )
@@ -169,6 +170,16 @@ def _view_definition(context: CatalogContext, view: int | str, form: int | str =
     return f" {view_sql(context, found, bool(pretty))};"
 
 
+def _rule_definition(context: CatalogContext, oid: int | str, pretty: bool = False) -> str | None:
+    """Implement pg_get_ruledef. The only rules are those of views, which have the same oids."""
+    relation = _relation(context, int(oid)) if str(oid).isdecimal() else None
+    query = relation and _view_definition(context, oid, pretty)
+    if not relation or not query:
+        return None
+    name = relation_name(context, int(oid)) if pretty else ".".join(map(quote_ident, relation))
+    return f'CREATE RULE "_RETURN" AS\n    ON SELECT TO {name} DO INSTEAD {query}'
+
+
 def find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
     found = _relation(context, oid)
     schema = context.catalog.schema(found[0], context.info.database_id) if found is not None else None
@@ -199,6 +210,7 @@ def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
             oids = [index.id for index in table.named_indexes if index is table.primary or index.constraint]
             oids += [check_oid(table, at) for at in range(len(table.checks))]
             oids += [key.id for key in table.foreign_keys]
+            oids += [trigger.id for trigger in table.triggers if trigger.constraint]
             found.update((oid, table) for oid in oids)
         context.catalog.derived[key] = found
     return found  # type: ignore[no-any-return]
@@ -437,7 +449,7 @@ def _described() -> Rows:
     yield f("pg_get_serial_sequence", (TEXT, TEXT), TEXT, _serial_sequence)
     yield f("pg_get_viewdef", (ANY, ANY), TEXT, _view_definition, optional=1)
     yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
-    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _constant(None), optional=1)
+    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _rule_definition, optional=1)
     for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
         yield f(name, (OID,), TEXT, _constant(None))
     yield f("pg_relation_is_publishable", (REGCLASS,), BOOL, _publishable)
@@ -538,6 +550,19 @@ def _of_session() -> Rows:
         yield f(f"to_{result.name}", (TEXT,), result, partial(_to_reg, result.name))
 
 
+def _refuse_on_primary(context: CatalogContext) -> NoReturn:
+    raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "recovery is not in progress")
+
+
+def _of_standbys() -> Rows:
+    """Yield the functions about recovery. Every node answers as a primary does."""
+    yield CatalogFunction("pg_last_xact_replay_timestamp", (), TIMESTAMPTZ, _constant(None))
+    yield CatalogFunction("pg_is_wal_replay_paused", (), BOOL, _refuse_on_primary)
+    yield CatalogFunction("pg_get_wal_replay_pause_state", (), TEXT, _refuse_on_primary)
+    yield CatalogFunction("pg_wal_replay_pause", (), VOID, _refuse_on_primary)
+    yield CatalogFunction("pg_wal_replay_resume", (), VOID, _refuse_on_primary)
+
+
 def _encoding_number(context: CatalogContext, name: str) -> int:
     found = find_encoding(name)
     return 0 if re.fullmatch("(?i)sql.?ascii", name) else ENCODINGS.index(found.name) if found else -1
@@ -593,7 +618,7 @@ def _sets() -> Rows:
 
 def general_functions() -> list[CatalogFunction]:
     """Return this module's functions, except those of `function_functions`."""
-    return [*_described(), *_of_session(), *_sizes(), *_sets()]
+    return [*_described(), *_of_session(), *_of_standbys(), *_sizes(), *_sets()]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from txndb.datum import Datum
-from txndb.sql.binder.printing import definition_sql, view_sql
+from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
     ColumnDesc,
@@ -25,6 +25,7 @@ from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.names import collation_name
 from txndb.sql.system.objects import (
     ACTION_NAMES,
+    check_definition,
     collation_of,
     default_text,
     qualified_name,
@@ -35,6 +36,7 @@ from txndb.sql.system.objects import (
 from txndb.sql.system.relations import Relation, Row, View
 from txndb.sql.system.routines import data_type_columns
 from txndb.sql.types.core import (
+    BIT,
     BPCHAR,
     DATE,
     FLOAT4,
@@ -42,6 +44,7 @@ from txndb.sql.types.core import (
     INTERVAL,
     NUMERIC,
     TEXT,
+    VARBIT,
     VARCHAR,
     find_type,
     format_type,
@@ -122,6 +125,8 @@ def size_columns(type_oid: int, typmod: int) -> dict[str, Datum]:
         if length < 0:
             return {"character_octet_length": _CHARACTER_OCTETS_MAX}
         return {"character_maximum_length": length, "character_octet_length": 4 * length}
+    if type_oid in (BIT.oid, VARBIT.oid) and typmod >= 0:
+        return {"character_maximum_length": typmod}
     if type_oid == TEXT.oid:
         return {"character_octet_length": _CHARACTER_OCTETS_MAX}
     if type_oid in _BITS:
@@ -227,10 +232,17 @@ def _is_identity(view: View, sequence: SequenceDesc) -> bool:
     )
 
 
+def is_nullable(view: View, column: ColumnDesc) -> str:
+    """Return "NO" if the column, or the domain that is its type, is NOT NULL."""
+    domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
+    by_domain = isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid and domain.not_null
+    return yes(not (column.not_null or by_domain))
+
+
 def _stored_column(view: View, owner: TableDesc | ViewDesc, column: ColumnDesc) -> Row:
     place = view.info.database, schema_name(view, owner.schema_id), owner.name
     row = _column_row(*place, column.name, column.position + 1, column.type_oid, column.typmod)
-    return {**row, **_type_names(view, column), "is_nullable": yes(not column.not_null)}
+    return {**row, **_type_names(view, column), "is_nullable": is_nullable(view, column)}
 
 
 def info_columns(view: View) -> Iterator[Row]:
@@ -240,6 +252,7 @@ def info_columns(view: View) -> Iterator[Row]:
             yield {
                 **_stored_column(view, found, column),
                 **collation_columns(view, column),
+                "column_default": default_text(view.context, found, column),
                 "is_updatable": yes(column.position in found.writable),
             }
     for table in view.catalog.tables(view.info.database_id):
@@ -333,7 +346,7 @@ def info_check_constraints(view: View) -> Iterator[Row]:
         for check in table.checks:
             yield {
                 **qualified_name(view, "constraint", table, check.name),
-                "check_clause": f"({definition_sql(view.context, check.expression, table)})",
+                "check_clause": check_definition(view.context, table, check, False).removeprefix("CHECK "),
             }
         for column in table.columns:
             if column.not_null and not column.hidden:

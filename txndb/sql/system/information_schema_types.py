@@ -10,7 +10,7 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import ArgumentDesc, ColumnDesc, TypeDesc, recorded
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.system.collations import all_collations
-from txndb.sql.system.information_schema import collation_columns, info_columns, size_columns
+from txndb.sql.system.information_schema import collation_columns, info_columns, is_nullable, size_columns
 from txndb.sql.system.objects import qualified_name, specific_name
 from txndb.sql.system.relations import Maker, Row, View
 from txndb.sql.system.routines import data_type_columns
@@ -81,7 +81,7 @@ def attributes(view: View) -> Iterator[Row]:
                 **collation_columns(view, column),
                 "attribute_name": column.name,
                 "ordinal_position": column.position + 1,
-                "is_nullable": "YES",
+                "is_nullable": is_nullable(view, column),
                 "dtd_identifier": str(column.position + 1),
                 "is_derived_reference_attribute": "NO",
             }
@@ -101,6 +101,14 @@ def _typed_parts(view: View) -> Iterator[tuple[Row, int, ColumnDesc | ArgumentDe
     for found in _accessible(view, catalog.functions(here)):
         owner = specific_name(view, "object", found) | {"object_type": "ROUTINE"}
         yield from ((owner, number, part) for number, part in enumerate((found.result, *found.arguments)))
+
+
+def data_type_privileges(view: View) -> Iterator[Row]:
+    functions = view.catalog.functions(view.info.database_id)
+    procedures = {specific_name(view, "object", one)["object_name"] for one in functions if one.procedure}
+    for owner, number, _ in _typed_parts(view):
+        has_type = number > 0 or owner["object_name"] not in procedures
+        yield {**owner, "dtd_identifier": str(number) if has_type else None}
 
 
 def element_types(view: View) -> Iterator[Row]:
@@ -142,7 +150,15 @@ def _projection(source: Maker, prefixes: tuple[str, ...], view: View) -> Iterato
             yield {name: value for name, value in row.items() if name.startswith(prefixes)}
 
 
-_LISTS: Final = (domains, domain_constraints, user_defined_types, attributes, element_types, character_sets)
+_LISTS: Final = (
+    domains,
+    domain_constraints,
+    user_defined_types,
+    attributes,
+    data_type_privileges,
+    element_types,
+    character_sets,
+)
 MAKERS: Final[dict[str, Maker]] = {
     **{make.__name__: make for make in _LISTS},
     "collations": partial(_collations, {"pad_attribute": "NO PAD"}),

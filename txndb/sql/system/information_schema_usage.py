@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.sql.catalog.dependencies import edges_of
-from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.system.objects import qualified_name, specific_name
 from txndb.sql.system.relations import Maker, Row, View
 
@@ -59,6 +59,19 @@ def _generated_columns(view: View) -> Iterator[Row]:
                 }
 
 
+def _routines_of_checks(view: View) -> Iterator[Row]:
+    here = view.info.database_id
+    may = view.info.acl_checker(view.catalog)
+    owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
+    for owner in owners:
+        for source, target, _ in dict.fromkeys(edges_of(owner)):
+            used = view.catalog.by_id(target.object_id)
+            if source.part == "check" and isinstance(used, FunctionDesc) and may.owns(used):
+                yield qualified_name(view, "constraint", owner, source.key) | specific_name(
+                    view, "specific", used
+                )
+
+
 MAKERS: Final[dict[str, Maker]] = {
     **{f"view_{kind}_usage": partial(_usage, False, kind) for kind in ("table", "column", "routine")},
     **{
@@ -66,4 +79,5 @@ MAKERS: Final[dict[str, Maker]] = {
         for kind in ("table", "column", "routine", "sequence")
     },
     "column_column_usage": _generated_columns,
+    "check_constraint_routine_usage": _routines_of_checks,
 }

@@ -13,6 +13,7 @@ from typing import Final
 from txndb.datum import Datum
 from txndb.sql.binder.collations import recorded_collation
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
+from txndb.sql.binder.restorer import Restorer
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import acl_of
 from txndb.sql.catalog.definitions import Definition
@@ -49,12 +50,14 @@ from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.deparse import deparse_element
-from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
+from txndb.sql.system.builtin import btree_class, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import INT4, ROW_TYPES, format_type
+from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
+from txndb.sql.types.operator_classes import default_class
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 BOUND_OF: Final = "bound of "
@@ -119,7 +122,7 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, D
         "relname": name,
         "relnamespace": schema_id,
         "relowner": ROOT_ROLE_ID,
-        "relfilenode": 0 if kind in "pI" else oid,
+        "relfilenode": 0 if kind in "pIc" else oid,
         "reltype": ROW_TYPES + 2 * oid if kind in "rpmvc" and oid >= FIRST_USER_ID else 0,
         "reltuples": -1.0,
         "relpersistence": "p",
@@ -174,7 +177,7 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relispartition": bool(index.parent_id),
                 "relowner": table.owner_id,
                 "relam": INDEX_METHODS[index.method],
-                "relnatts": len(index.columns),
+                "relnatts": len(index.columns) + len(index.include),
                 "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
                 **recorded(table, "relpersistence"),
                 **recorded(index, "rel"),
@@ -223,7 +226,11 @@ def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) 
     for number in range(1, count + 1):
         if number not in shown:
             name = f"........pg.dropped.{number}........"
-            yield {**_attribute(INT4.oid, relid, name, number, 0, -1), "attisdropped": True}
+            yield {
+                **_attribute(INT4.oid, relid, name, number, 0, -1),
+                "attisdropped": True,
+                "attstattarget": 0,
+            }
 
 
 def _column(view: View, relid: int, column: ColumnDesc) -> Row:
@@ -273,6 +280,25 @@ def system_attributes(relations: Iterable[SystemRelation]) -> Iterator[Row]:
             yield {**row, "attnotnull": found.not_null}
 
 
+def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterator[Row]:
+    """List the columns of an index. An expression is named like an output column, and repeated names get a number."""
+    names: list[str] = []
+    for at, column in enumerate(map(table.column_at, (*index.columns, *index.include))):
+        stem = column.name
+        if column.hidden and column.generated is not None and column.generated.tree is not None:
+            stem = output_name(Restorer(view.catalog, table).syntax(column.generated)).replace(
+                "?column?", "expr"
+            )
+        candidates = (f"{stem}{number or ''}" for number in range(at + 1))
+        names.append(next(name for name in candidates if name not in names))
+        row = {**_column(view, index.id, column), "attname": names[-1], "attnum": at + 1}
+        if at >= len(index.columns):
+            row["attcollation"] = 0
+        elif collation := _key_option(table, index, "indcollation", at):
+            row["attcollation"] = collation
+        yield {**row, "atthasdef": False, "attacl": None}
+
+
 def pg_attribute(view: View) -> Iterator[Row]:
     """List the columns of user relations and of extensions' views, without hidden columns such as the row id.
 
@@ -293,9 +319,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
             }
         yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
         for index in table.named_indexes:
-            for number, position in enumerate((*index.columns, *index.include), 1):
-                key = table.column_at(position)
-                yield _attribute(key.type_oid, index.id, key.name, number, key.type_oid, key.typmod)
+            yield from _index_attributes(view, table, index)
     others: list[ViewDesc | TypeDesc] = [
         *view.catalog.views(view.info.database_id),
         *view.catalog.types(view.info.database_id),
@@ -352,6 +376,11 @@ def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
     return oids[at] if oids and type_facts(table.column_at(index.columns[at]).type_oid).collation else 0
 
 
+def _default_class(index: IndexDesc, column: ColumnDesc) -> int:
+    of_method = default_class(index.method, type_by_oid(column.type_oid))
+    return of_method.oid if of_method else btree_class(column.type_oid)
+
+
 def pg_index(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for index in table.named_indexes:
@@ -382,7 +411,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 ],
                 "indclass": [one.oid for one in index.classes]
                 or [
-                    _key_option(table, index, "indclass", at) or OPERATOR_CLASS_BY_TYPE.get(key.type_oid, 0)
+                    _key_option(table, index, "indclass", at) or _default_class(index, key)
                     for at, key in keys
                 ],
                 **recorded(index, "indis"),
@@ -535,6 +564,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
                     "contype": "p" if primary else "x" if index.operators else "u",
                     "conindid": index.id,
                     **_copy_of(above.id if above and above.constraint else 0, table),
+                    "connoinherit": not (above and above.constraint),
                     "condeferrable": bool(index.deferral),
                     "condeferred": index.deferral == "d",
                     "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
@@ -554,6 +584,17 @@ def _table_constraints(view: View) -> Iterator[Row]:
             }
         for key in table.foreign_keys:
             yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
+        for trigger in table.triggers:
+            if trigger.constraint:
+                yield {
+                    **shared,
+                    "oid": trigger.id,
+                    "conname": trigger.name,
+                    "contype": "t",
+                    "connoinherit": True,
+                    "condeferrable": bool(trigger.deferral),
+                    "condeferred": trigger.deferral == "d",
+                }
 
 
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
@@ -607,7 +648,7 @@ def constraint_definition(
     for index in table.named_indexes:
         primary = index is table.primary
         if index.id == oid and index.operators:
-            return _exclusion_definition(context, table, index)
+            return _exclusion_definition(context, table, index, pretty)
         if index.id == oid and (primary or index.constraint):
             keys = ", ".join(index_column(context, table, index, at) for at in range(len(index.columns)))
             kind = "PRIMARY KEY" if primary else "UNIQUE" + " NULLS NOT DISTINCT" * (not index.nulls_distinct)
@@ -615,19 +656,23 @@ def constraint_definition(
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
             return check_definition(context, table, check, pretty)
+    for trigger in table.triggers:
+        if trigger.id == oid:
+            return "TRIGGER" + _DEFERRAL[trigger.deferral]
     return None
 
 
-def _exclusion_definition(context: CatalogContext, table: TableDesc, index: IndexDesc) -> str:
+def _exclusion_definition(context: CatalogContext, table: TableDesc, index: IndexDesc, pretty: bool) -> str:
     keys = ", ".join(
-        f"{index_column(context, table, index, at)} WITH {one}" for at, one in enumerate(index.operators)
+        f"{index_column(context, table, index, at, pretty)} WITH {one}"
+        for at, one in enumerate(index.operators)
     )
     text = f"EXCLUDE USING {index.method} ({keys})"
     if index.include:
         text += f" INCLUDE ({_names(table, index.include)})"
     text += _with_clause(index)
     if index.where >= 0:
-        text += f" WHERE ({held_text(context, table, index.where)})"
+        text += f" WHERE ({held_text(context, table, index.where, pretty)})"
     return text + _DEFERRAL[index.deferral]
 
 

@@ -12,7 +12,7 @@ from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
+from txndb.sql.system.builtin import btree_class, type_facts
 from txndb.sql.system.objects import element_text
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import format_text
@@ -48,7 +48,7 @@ def pg_partitioned_table(view: View) -> Iterator[Row]:
                 "partattrs": [
                     visible_columns(table)[part.column].position + 1 if part.column else 0 for part in key
                 ],
-                "partclass": [OPERATOR_CLASS_BY_TYPE.get(part.type_oid, 0) for part in key],
+                "partclass": [btree_class(part.type_oid) for part in key],
                 "partcollation": [type_facts(part.type_oid).collation for part in key],
                 "partexprs": ", ".join(
                     definition_sql(view.context, part.expression, table) for part in key if not part.column

@@ -19,11 +19,26 @@ from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import qualified_name, schema_name, specific_name, yes
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_extension, type_owner
+from txndb.sql.types.core import (
+    INT4,
+    OID,
+    TEXT,
+    USER_TYPES,
+    format_type,
+    type_by_oid,
+    type_extension,
+    type_owner,
+)
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 _MODES: Final = {"i": "IN", "o": "OUT", "b": "INOUT", "v": "VARIADIC", "t": "OUT"}
 _VOLATILITIES: Final = {"i": "IMMUTABLE", "s": "STABLE", "v": ""}
+
+
+def _source(function: FunctionDesc) -> str:
+    if function.aggregate:
+        return "aggregate_dummy"
+    return "" if function.sql_body_kind else function.body
 
 
 def stored_procs(view: View) -> Iterator[Row]:
@@ -39,7 +54,7 @@ def stored_procs(view: View) -> Iterator[Row]:
             "proowner": f.owner_id,
             "proacl": acl_texts(view, f.acl),
             "prolang": LANGUAGES[f.language],
-            "procost": f.cost,
+            "procost": 1.0 if f.aggregate else f.cost,
             "prorows": f.rows * f.returns_set,
             "provariadic": sum(type_by_oid(a.type_oid).element for a in f.arguments if a.mode == "v"),
             "prokind": f.kind[0],
@@ -57,7 +72,7 @@ def stored_procs(view: View) -> Iterator[Row]:
             "proargmodes": [a.mode for a in f.arguments] if has_modes else None,
             "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
             "proargdefaults": ", ".join(defaults) or None,
-            "prosrc": "" if f.sql_body_kind else f.body,
+            "prosrc": _source(f),
             "prosqlbody": _standard_body(view.context, f),
             "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
         }
@@ -106,9 +121,13 @@ def info_routines(view: View) -> Iterator[Row]:
             **specific_name(view, "specific", f),
             **({} if f.procedure else data_type_columns(view, f.result, "type_")),
             **qualified_name(view, "routine", f),
-            "routine_type": f.kind.upper(),
+            "routine_type": None if f.aggregate else f.kind.upper(),
+            "dtd_identifier": None if f.procedure else "0",
+            "max_dynamic_result_sets": 0,
+            "as_locator": "NO",
+            "is_udt_dependent": "NO",
             "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
-            "routine_definition": "" if f.sql_body_kind else f.body,
+            "routine_definition": _source(f),
             "external_language": f.language.upper(),
             "parameter_style": "GENERAL",
             "is_deterministic": "YES" if f.volatility == "i" else "NO",
@@ -128,6 +147,8 @@ def info_parameters(view: View) -> Iterator[Row]:
                 "ordinal_position": number,
                 "parameter_mode": _MODES[argument.mode.replace("v", "i")],
                 "is_result": "NO",
+                "as_locator": "NO",
+                "dtd_identifier": str(number),
                 "parameter_name": argument.name or None,
                 "parameter_default": argument.default and _default(view.context, argument),
             }
@@ -164,6 +185,17 @@ def _default(context: CatalogContext, argument: ArgumentDesc) -> str:
     if text == "NULL" and type_by_oid(argument.type_oid).category != "P":
         return f"NULL::{_type_name(context, argument)}"
     return text
+
+
+def _argument_default(context: CatalogContext, oid: int, number: int) -> str | None:
+    function = by_oid(context, oid)
+    if not isinstance(function, FunctionDesc) or not 1 <= number <= len(function.arguments):
+        return None
+    argument = function.arguments[number - 1]
+    return None if argument.default is None else _default(context, argument)
+
+
+ARGUMENT_DEFAULT: Final = CatalogFunction("pg_get_function_arg_default", (OID, INT4), TEXT, _argument_default)
 
 
 def _result(context: CatalogContext, function: FunctionDesc) -> str | None:

@@ -19,7 +19,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Relation, Row, View
 from txndb.sql.types import text_formatter
-from txndb.sql.types.core import INT8, OID
+from txndb.sql.types.core import INT8, OID, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 PAGE_BYTES: Final = 8192
@@ -29,6 +29,9 @@ _COUNTERS: Final = {
     "tuples_inserted": "inserted",
     "tuples_updated": "updated",
     "tuples_deleted": "deleted",
+    "analyze_count": "analyze_count",
+    "autoanalyze_count": "autoanalyze_count",
+    "vacuum_count": "vacuum_count",
 }
 """Maps the functions pg_stat_get_… to the fields of `TableSummary`."""
 
@@ -175,7 +178,14 @@ def _counter(field: str, context: CatalogContext, oid: int) -> int:
     return counted
 
 
+def _last_time(action: str, context: CatalogContext, oid: int) -> int | None:
+    return _time(_counter(f"{action}_us", context, oid))
+
+
 def counter_functions() -> Iterator[CatalogFunction]:
+    for action in ("analyze", "autoanalyze", "vacuum"):
+        name = f"pg_stat_get_last_{action}_time"
+        yield CatalogFunction(name, (OID,), TIMESTAMPTZ, partial(_last_time, action), reads_catalog=False)
     for name, field in _COUNTERS.items():
         yield CatalogFunction(
             f"pg_stat_get_{name}", (OID,), INT8, partial(_counter, field), reads_catalog=False

@@ -96,6 +96,8 @@ class EvalContext:
     clock_us: Callable[[], int] = _no_clock
     random: Callable[[], float] = _no_random
     random_bytes: Callable[[int], bytes] = _no_random_bytes
+    last_uuid_ticks: int = 0
+    """The time in the last result of uuidv7()."""
     names: Names | None = None
     process_id: int | None = None
     """The session to which the memory of its statements is attributed."""

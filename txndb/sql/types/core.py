@@ -23,7 +23,7 @@ import msgspec
 from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
-from txndb.sql.types import embeddings, hstore, typmods
+from txndb.sql.types import embeddings, hstore, ltree, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation, ValueKind
@@ -263,6 +263,10 @@ HALFVEC: Final = _vector(13906, "halfvec", Since.HALF_VECTORS)
 HSTORE: Final = _define(
     13904, 13905, "hstore", "U", hstore.VALUES, stored_since=Since.EXTENSION_TYPES, extension="hstore"
 )
+_of_ltree: Final = partial(_define, stored_since=Since.LTREE, extension="ltree")
+LTREE: Final = _of_ltree(13908, 13909, "ltree", "U", ltree.PATHS)
+LQUERY: Final = _of_ltree(13910, 13911, "lquery", "U", ltree.PATTERNS, ordered=False, comparisons=False)
+LTXTQUERY: Final = _of_ltree(13912, 13913, "ltxtquery", "U", ltree.SEARCHES, ordered=False, comparisons=False)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)

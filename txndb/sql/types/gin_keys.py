@@ -11,6 +11,7 @@ rechecked on the rows found. Terms are stored on disk, so the way they are compu
 | scalar | the value, in its key encoding |
 | jsonb paths | each scalar with the keys that lead to it |
 | jsonb, hstore | the same as for jsonb paths, plus the keys of the outermost object |
+| ltree | each prefix of the path, and the path itself after `=`; only the first 32 labels count |
 | lexemes | each lexeme |
 | trigrams | every three consecutive characters, in lower case; each non-ASCII character becomes `?` |
 """
@@ -27,6 +28,7 @@ from txndb.encoding.keys import encode_decimal, encode_key, encode_str
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower
+from txndb.sql.types.ltree import fixed_prefix, labels_of
 from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
 
@@ -34,6 +36,7 @@ Terms = list[bytes]
 _LITERAL: Final = re.compile(r"(?>[^%_\\]++|\\.)++", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
+_INDEXED_LABELS: Final = 32
 
 
 def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
@@ -46,7 +49,9 @@ def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
         return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
     if family == "lexemes":
         return lambda value: list(map(str.encode, vectors.load(value)))
-    return {"jsonb paths": _scalars, "trigrams": _trigrams}.get(family, _scalars_and_keys)
+    return {"jsonb paths": _scalars, "trigrams": _trigrams, "ltree": _path_terms}.get(
+        family, _scalars_and_keys
+    )
 
 
 def alternatives(family: str, type_: SqlType, operator: str, value: Datum) -> list[Terms]:
@@ -57,6 +62,8 @@ def alternatives(family: str, type_: SqlType, operator: str, value: Datum) -> li
     """
     if family == "lexemes":
         return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]
+    if family == "ltree":
+        return _path_alternatives(operator, value)
     if family == "trigrams":
         return [[t for run in _LITERAL.findall(value) for t in _trigrams(_ESCAPED.sub(r"\1", run))]]
     if family in ("array", "scalar"):
@@ -66,6 +73,27 @@ def alternatives(family: str, type_: SqlType, operator: str, value: Datum) -> li
     else:
         terms = [_leaf(key) for key in elements([value]) if key is not None]
     return [[term] for term in terms] if operator in ("&&", "?|") else [terms]
+
+
+def _prefixes(labels: list[str]) -> Terms:
+    """Return the prefixes of a label path, beginning with the empty one."""
+    return [".".join(labels[:count]).encode() for count in range(min(len(labels), _INDEXED_LABELS) + 1)]
+
+
+def _path_terms(path: str) -> Terms:
+    prefixes = _prefixes(labels_of(path))
+    return [*prefixes[1:], b"=" + prefixes[-1]]
+
+
+def _path_alternatives(operator: str, value: Datum) -> list[Terms]:
+    if isinstance(value, list):  # A comparison with an array of paths excludes no row.
+        return [[]]
+    prefixes = _prefixes(fixed_prefix(value) if operator == "~" else labels_of(value))
+    if operator == "@>":
+        return [[b"=" + prefix] for prefix in prefixes]
+    if operator == "=":
+        return [[b"=" + prefixes[-1]]]
+    return [[prefixes[-1]] if prefixes[-1] else []]
 
 
 def _leaf(value: Any) -> bytes:

@@ -72,6 +72,8 @@ def _all() -> Iterator[OperatorClass]:
     yield make(10078, "gist", "range_ops", 3831, "range", _OVERLAPS)
     yield make(10082, "gist", "multirange_ops", 4537, "range", _OVERLAPS)
     yield make(10017, "gist", "inet_ops", t.INET.oid, "scalar", ("=",), False)
+    paths = ("<@", "@>", "=", "~")
+    yield make(14204, "gist", "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree", Since.LTREE)
     for at, (method, prefix) in enumerate((("gin", ""), ("gist", "gist_"))):
         yield make(14202 + at, method, f"{method}_hstore_ops", t.HSTORE.oid, "hstore", _KEYS, True, "hstore")
         for oid, one in enumerate(_SCALARS, 14300 + 100 * at):

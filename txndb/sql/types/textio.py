@@ -91,6 +91,10 @@ def _enum_parser(oid: int) -> Parser:
 
 
 def _array_parser(array: SqlType) -> Parser:
+    if (
+        array.element == RECORD.oid
+    ):  # Records have no input function, which an array without any does not need.
+        return lambda text, ctx: parse_array(text, lambda item: text_parser(RECORD)(item, ctx))
     parse_element = text_parser(type_by_oid(array.element))
     if array.is_vector:
         return lambda text, ctx: parse_vector(text, lambda item: parse_element(item, ctx))

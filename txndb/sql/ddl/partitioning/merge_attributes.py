@@ -7,10 +7,13 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.sql.binder.printing import in_list_as_array
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, column_type, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
+from txndb.sql.parse import ast
+from txndb.sql.parse.walk import transform_tree
 from txndb.sqlstate import SqlState
 
 
@@ -93,6 +96,12 @@ def _with_own(
     )
 
 
+def _condition(c: DdlContext, check: CheckDesc, table: TableDesc) -> ast.Node:
+    """Return a CHECK's syntax in a form that a dump and a restore do not change."""
+    syntax: ast.Node = syntax_of(c.catalog, check.expression, table)
+    return transform_tree(syntax, lambda node: in_list_as_array(table, node))
+
+
 def must_merge(
     c: DdlContext,
     table: TableDesc,
@@ -103,7 +112,7 @@ def must_merge(
 ) -> None:
     """Raise unless a table's CHECK can be merged with its parent's CHECK of the same name."""
     of = f'constraint "{own.name}" of relation "{table.name}"'
-    if syntax_of(c.catalog, own.expression, table) != syntax_of(c.catalog, handed.expression, parent):
+    if _condition(c, own, table) != _condition(c, handed, parent):
         raise sql_error(code, f"{of} differs from the inherited one")
     if own.no_inherit or (handed.valid and not own.valid):
         raise sql_error(
