@@ -1,13 +1,18 @@
-"""Recall and latency of nearest-neighbor searches over clustered vectors, on one node.
+"""Recall and latency of nearest-neighbor searches on one node, for every distance.
 
-The vectors lie around random centers, with as much noise as the centers have spread. The queries are drawn alike.
+Clustered vectors lie around random centers, with as much noise as the centers have spread. Unclustered ones have random
+directions and log-normal lengths. Sentences come from the docstrings of Python's standard library, and are embedded
+with all-MiniLM-L6-v2, which needs `pip install onnxruntime 'tokenizers<1'`. The queries are drawn alike.
 Recall is the share of the ten nearest rows, as NumPy finds them, that a search returns.
 """
 
 from __future__ import annotations
 
 import argparse
+import ast
+import re
 import statistics
+import sysconfig
 import tempfile
 import time
 from pathlib import Path
@@ -16,11 +21,14 @@ from typing import Any
 import numpy as np
 import psycopg
 
+from txndb.sql.types import embeddings
 from txndb.tools.localcluster import LocalCluster
 
 CLUSTERS = 200
 QUERIES = 50
 LIMIT = 10
+PADDING = 0
+MODEL = "Xenova/all-MiniLM-L6-v2"
 LOADED_AT_ONCE = 10_000
 
 
@@ -33,24 +41,61 @@ def load(connection: psycopg.Connection[Any], vectors: Any) -> None:
                 copy.write_row((number, header + vector.tobytes()))
 
 
+def clustered(rng: Any, count: int, dimensions: int) -> Any:
+    centers = rng.normal(size=(CLUSTERS, dimensions))
+    return centers[rng.integers(CLUSTERS, size=count)] + rng.normal(size=(count, dimensions))
+
+
+def unclustered(rng: Any, count: int, dimensions: int) -> Any:
+    return rng.normal(size=(count, dimensions)) * rng.lognormal(sigma=0.5, size=(count, 1))
+
+
+def library_sentences() -> list[str]:
+    root = Path(sysconfig.get_path("stdlib"))
+    texts = set()
+    for path in (*root.glob("*.py"), *root.glob("[!t]*/*.py")):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef):
+                texts.update(re.split(r"(?<=\.) ", " ".join((ast.get_docstring(node) or "").split())))
+    return sorted(text for text in texts if 20 <= len(text) <= 200)
+
+
+def sentences(rng: Any, count: int, _dimensions: int) -> Any:
+    from huggingface_hub import hf_hub_download
+    from onnxruntime import InferenceSession, SessionOptions
+    from tokenizers import Tokenizer
+
+    tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+    options = SessionOptions()
+    options.intra_op_num_threads = 1
+    model = InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
+    vectors = []
+    for text in rng.permutation(library_sentences())[:count]:
+        ids = np.array([[token for token in tokenizer.encode(str(text)).ids if token != PADDING]])
+        inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
+        mean = model.run(None, inputs)[0][0].mean(axis=0)
+        vectors.append(mean / np.linalg.norm(mean))
+    return np.array(vectors)
+
+
+DATA = {make.__name__: make for make in (clustered, unclustered, sentences)}
+
+
 def measure(
-    connection: psycopg.Connection[Any], title: str, operator: str, vectors: Any, queries: Any
-) -> None:
-    """Run a nearest-neighbor search for each query vector, and print the recall and median latency as a table row."""
-    if operator == "<=>":
-        vectors = vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
-    squares, times, found = (vectors * vectors).sum(axis=1), [], 0
+    connection: psycopg.Connection[Any], operator: str, vectors: Any, queries: Any
+) -> tuple[float, float]:
+    """Search for each query vector, and return the recall and the median latency in milliseconds."""
+    sql = f"SELECT id FROM items ORDER BY v {operator} %s LIMIT {LIMIT}"
+    times = []
+    hits = 0
     for query in queries:
-        sql, text = f"SELECT id FROM items ORDER BY v {operator} %s LIMIT {LIMIT}", str(query.tolist())
+        text = str(query.tolist())
         began = time.perf_counter()
         rows = connection.execute(sql, (text,)).fetchall()
         times.append(time.perf_counter() - began)
-        nearest = (squares - 2 * np.vecdot(vectors, query)).argpartition(LIMIT)[:LIMIT]
-        found += len({number for (number,) in rows} & set(nearest.tolist()))
-    print(
-        f"| {title} | {found / LIMIT / len(queries):.3f} | {1000 * statistics.median(times):.1f} |",
-        flush=True,
-    )
+        nearest = embeddings.measure(operator, vectors, query).argpartition(LIMIT)[:LIMIT]
+        hits += len({number for (number,) in rows} & set(nearest.tolist()))
+    return hits / LIMIT / len(queries), 1000 * statistics.median(times)
 
 
 def main() -> None:
@@ -58,27 +103,25 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--dimensions", type=int, default=128)
-    options, rng = parser.parse_args(), np.random.default_rng(1)
-    centers = rng.normal(size=(CLUSTERS, options.dimensions))
-    points = centers[rng.integers(CLUSTERS, size=options.rows + QUERIES)]
-    vectors, queries = np.split((points + rng.normal(size=points.shape)).astype("f4"), [options.rows])
+    parser.add_argument("--data", choices=DATA, default="clustered")
+    parser.add_argument("--method", choices=("hnsw", "ivfflat"), default="hnsw")
+    options = parser.parse_args()
+    points = DATA[options.data](np.random.default_rng(1), options.rows + QUERIES, options.dimensions)
+    queries, vectors = np.split(points.astype("f4"), [QUERIES])
     with (
         tempfile.TemporaryDirectory(prefix="txndb-vectors-") as directory,
         LocalCluster(Path(directory), 1) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection,
     ):
-        connection.execute(f"CREATE TABLE items (id int PRIMARY KEY, v vector({options.dimensions}))")
-        connection.execute("CREATE INDEX nearest ON items USING hnsw (v vector_l2_ops)")
+        connection.execute(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
         load(connection, vectors)
-        print("| search | recall | median ms |\n|---|---:|---:|")
-        for title, operator, change in (
-            ("hnsw, Euclidean, made on the empty table", "<->", "ANALYZE items"),
-            ("the same after REINDEX", "<->", "REINDEX INDEX nearest"),
-            ("ivfflat, cosine", "<=>", "CREATE INDEX ON items USING ivfflat (v vector_cosine_ops)"),
-            ("exact, Euclidean", "<->", "SET enable_indexscan = off"),
-        ):
-            connection.execute(change)
-            measure(connection, title, operator, vectors, queries)
+        connection.execute("ANALYZE items")
+        print(f"{len(vectors)} rows\n\n| distance | recall | median ms | exact, ms |\n|---|---:|---:|---:|")
+        for operator, metric in embeddings.DISTANCES.items():
+            _, exact_ms = measure(connection, operator, vectors, queries)
+            connection.execute(f"CREATE INDEX ON items USING {options.method} (v vector_{metric}_ops)")
+            recall, index_ms = measure(connection, operator, vectors, queries)
+            print(f"| {metric} | {recall:.3f} | {index_ms:.1f} | {exact_ms:.1f} |", flush=True)
 
 
 if __name__ == "__main__":

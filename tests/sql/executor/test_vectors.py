@@ -161,6 +161,28 @@ def test_nearest_neighbor_search_matches_a_full_sort(type_, operator, monkeypatc
     run_async(run())
 
 
+@pytest.mark.parametrize("operator", ["<->", "<#>"])
+def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
+    vectors = np.random.default_rng(1).normal(size=(800, 16)).round(2)
+
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(16))")
+        values = ", ".join(f"({k}, '{vector}')" for k, vector in enumerate(vectors.tolist()))
+        await session.execute(f"INSERT INTO t VALUES {values}")
+        await session.execute(f"CREATE INDEX ON t USING hnsw (v vector_{embeddings.DISTANCES[operator]}_ops)")
+        await session.execute("SET enable_seqscan = off")
+        hits = 0
+        for query in vectors[:10]:
+            result = await rows(session, f"SELECT k FROM t ORDER BY v {operator} '{query.tolist()}' LIMIT 10")
+            nearest = embeddings.measure(operator, vectors, query).argsort()[:10]
+            hits += sum(int(k) in nearest for (k,) in result)
+        assert hits >= 95
+
+    run_async(run())
+
+
 def test_vector_index_created_on_an_empty_partitioned_table_finds_later_rows():
     async def run():
         session = await session_with_vectors(

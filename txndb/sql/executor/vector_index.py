@@ -104,11 +104,11 @@ class VectorCodec(EntryCodec):
         number = int(self._remoteness(code).argmin()) if self.lists > 1 else 0
         return {self._prefix + encode_int(number) + own: pack_row((code, own))}
 
-    def spans(self, query: bytes, count: int) -> list[Span]:
-        """Return the spans of the `count` lists that are nearest to a vector, in key order."""
+    def spans(self, query: bytes, count: int, skipped: int = 0) -> list[Span]:
+        """Return the spans of the `count` lists nearest to a vector, without the first `skipped`, in key order."""
         check_dimensions(self._dimensions, dimensions(query))
         numbers = [0]
         if self.lists > 1:
-            numbers = self._remoteness(quantize(load(query))).argsort(kind="stable")[:count].tolist()
+            numbers = self._remoteness(quantize(load(query))).argsort(kind="stable")[skipped:count].tolist()
         starts = [self._prefix + encode_int(number) for number in sorted(numbers)]
         return [(start, prefix_end(start)) for start in starts]

@@ -21,7 +21,7 @@ from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, Values, push
 from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.vector_index import VectorCodec, code_distances, quantize
 from txndb.sql.types.embeddings import distance, load
-from txndb.txn.api import ScanOptions
+from txndb.txn.api import ScanOptions, Span
 
 NEAREST_MAX: Final = 10_000
 """The largest LIMIT for which a nearest-neighbor scan is used. Above it, all rows are read and sorted."""
@@ -29,10 +29,16 @@ CANDIDATES_MAX: Final = 20_000
 EF_SEARCH_OF_ALL: Final = 400
 """The value of `hnsw.ef_search` at which a search reads all lists (clusters of vectors) of the index.
 
-A lower value reads a proportional share of them.
+A lower value begins with a proportional share of them.
 """
+WIDEST_SHARE: Final = 0.3
+"""A search that would widen beyond this share of the lists costs more than the exact search."""
+MARGIN_ROWS: Final = 10
+"""An hnsw search widens while its outer lists have one of the wanted rows, or one of this many next nearest."""
 _ROUNDING: Final = 1e-6
 """Distances that differ by less than this fraction may be equal but for rounding."""
+Candidates = list[tuple[float, bytes]]
+"""Estimated distances with primary keys, nearest first."""
 _entries: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
@@ -106,9 +112,33 @@ class VectorIndexScan(Operator):
         asked = lists * x.env.hnsw_ef_search / EF_SEARCH_OF_ALL if is_hnsw else x.env.ivfflat_probes
         return ceil(max(asked, sqrt(lists)))
 
-    async def _candidates(self, x: ExecContext, query: bytes, count: int) -> list[tuple[float, bytes]]:
-        """Return the estimated distances and the primary keys of the nearest entries, in that order."""
-        spans = self.index.spans(query, self._probes(x))
+    async def _candidates(self, x: ExecContext, query: bytes, count: int, most: int) -> Candidates:
+        """Return up to `most` candidates for the `count` nearest rows, or none to ask for the exact search.
+
+        No fixed share of the lists gives a high recall on unclustered vectors. So an hnsw search doubles the number of
+        lists until the farther half of them adds nothing near the top.
+        """
+        is_hnsw = self.index.index.method == "hnsw"
+        probes = ceil(self._probes(x) / 2) if is_hnsw else self._probes(x)
+        best = await self._nearest_in(x, self.index.spans(query, probes), query, most)
+        # With a filter, any of the candidates may be in the result.
+        top = count + MARGIN_ROWS if self.fetcher.keep is None else most
+        while is_hnsw and best is not None and probes < self.index.lists:
+            farther = await self._nearest_in(x, self.index.spans(query, 2 * probes, probes), query, most)
+            if farther is None:
+                return []
+            is_settled = len(best) >= top and (not farther or farther[0][0] > best[top - 1][0])
+            best = sorted(best + farther)[:most]
+            if is_settled:
+                break
+            probes *= 2
+            if probes < self.index.lists and 2 * probes > WIDEST_SHARE * self.index.lists:
+                return []
+        return best or []
+
+    async def _nearest_in(
+        self, x: ExecContext, spans: list[Span], query: bytes, count: int
+    ) -> Candidates | None:
         nearest = NearestRows(self._operator, query, count, True)
         is_pushed = x.view.can_push_down(spans[0][0], spans[-1][1], self.program.since)
         program = self.program(x.params, x.env, query, count) if is_pushed else b""
@@ -119,7 +149,7 @@ class VectorIndexScan(Operator):
                 await x.yield_to_loop(len(codes))
                 # So many distances are equal that the codes cannot rank the rows.
                 if nearest.kept > 2 * CANDIDATES_MAX:
-                    return []
+                    return None
         entries = _entries(nearest.page())
         estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []
         return sorted(zip(estimates, (self.primary_prefix + key for _, key in entries), strict=True))[:count]
@@ -132,7 +162,7 @@ class VectorIndexScan(Operator):
 
     async def _search(self, x: ExecContext, query: bytes, count: int) -> Rows | None:
         most = min(CANDIDATES_MAX, (count + 8) * (8 if self.fetcher.keep is None else 64))
-        candidates = await self._candidates(x, query, most)
+        candidates = await self._candidates(x, query, count, most)
         exact = NearestRows(self._operator, query, count, False)
         found: Rows = []
         distances: list[float] = []
