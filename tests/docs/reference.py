@@ -313,7 +313,15 @@ def system_tables():
 
 def catalog_differences():
     def rows(kind, field):
-        return [(", ".join(map(code, entry[field])), entry["reason"]) for entry in KNOWN[kind]]
+        return [
+            (
+                ", ".join(
+                    code(name.removeprefix("information_schema.").replace(".", ": ")) for name in entry[field]
+                ),
+                entry["reason"],
+            )
+            for entry in KNOWN[kind]
+        ]
 
     return page(
         "Differences in the system catalog",
