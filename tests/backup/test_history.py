@@ -45,7 +45,7 @@ def test_every_integer_descriptor_field_is_classified_as_an_id_or_not():
     """
     others = """buckets cache columns delete_columns include increment max_value min_value next_position reversed_nulls
         modulus number owner_position position referenced remainder start target typmod where writable
-        connection_limit valid_until referenced_by min_rowid"""
+        connection_limit valid_until referenced_by min_rowid job_number revision skip_lsn"""
     structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
     structs.remove(descriptors.SqlType)  # It is imported there, but no descriptor holds one.
     numbers = {name for s in structs for name, type_ in s.__annotations__.items() if "int" in type_}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -37,6 +38,14 @@ def _count_batches(path: Path) -> int:
     return len(keys)
 
 
+def _copy_open_store(source: Path, copy: Path) -> None:
+    copy.mkdir()
+    for path in source.iterdir():
+        if path.name != "LOCK":
+            with suppress(FileNotFoundError):  # RocksDB deletes obsolete files in the background.
+                shutil.copy(path, copy)
+
+
 def _newest_log(path: Path) -> Path:
     return max(path.glob("*.log"))
 
@@ -65,7 +74,7 @@ def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(t
             flushed = number
         if number % 25 == 0:
             copy = tmp_path / f"copy{number}"
-            shutil.copytree(source, copy, ignore=shutil.ignore_patterns("LOCK"))
+            _copy_open_store(source, copy)
             log = _newest_log(copy)
             size = log.stat().st_size
             os.truncate(log, rng.randint(0, size))
@@ -90,7 +99,7 @@ def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switc
         os.sched_yield()
     _write(engine, 2)
     copy = tmp_path / "copy"
-    shutil.copytree(source, copy, ignore=shutil.ignore_patterns("LOCK"))
+    _copy_open_store(source, copy)
     os.truncate(_newest_log(copy), 0)
     assert _count_batches(copy) == 1
     engine.close()
@@ -106,7 +115,7 @@ def test_p3_writes_between_sync_and_flush_are_synced_before_the_memtable_is_swit
     _flush(engine, source)
     _write(engine, 3)
     copy = tmp_path / "copy"
-    shutil.copytree(source, copy, ignore=shutil.ignore_patterns("LOCK"))
+    _copy_open_store(source, copy)
     os.truncate(_newest_log(copy), 0)
     assert _count_batches(copy) == 2
     engine.close()

@@ -296,8 +296,6 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
 
 
 CHECK_MESSAGES = (
-    ("] subscription: ", "the reader of a subscriber"),
-    ("] stream: ", "the consumer of a slot"),
     ("election safety", "Raft's election safety"),
     ("state machine safety", "Raft's state machine safety"),
     ("catalog leases, invariant", "invariant of the catalog leases"),
@@ -314,6 +312,8 @@ CHECK_MESSAGES = (
     ("replicas of range", "replica comparison"),
     ("timeout (", "progress"),
     ("failed although all faults had been repaired", "progress"),
+    ("subscription: ", "the reader of a subscriber"),
+    ("stream: ", "the consumer of a slot"),
 )
 """Pairs of a phrase in a violation's message and the name of the check that reports it. The first match counts."""
 EXCEPTION_MESSAGES = (
