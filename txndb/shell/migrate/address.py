@@ -16,7 +16,7 @@ def parse_url(url: str, what: str) -> Target:
         address = parse_target(url)
     except InterfaceError:
         address = Target()
-    if address.embedded:
+    if address.embedded or not url.partition("://")[0].isalpha():
         raise MigrationError(
             f"{what} is not a valid URL",
             "Use postgresql://user@host:port/database with libpq's parameters, and percent-encode special characters.",
