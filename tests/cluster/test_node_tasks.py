@@ -53,13 +53,13 @@ def test_error_received_from_a_peer_does_not_stop_the_node(kind: type[TxndbError
     node if they were raised locally. Receiving such an error must only end the task.
     """
     world = run_failing_task(from_wire(to_wire(kind("mine is broken"))))
-    assert not world.failures and "some work: mine is broken" in world.story
+    assert not world.failures and 'background task "some work" failed: mine is broken' in world.story
 
 
 @pytest.mark.parametrize("kind", [UnavailableError, DiskFullError])
 def test_transient_error_ends_the_background_task_but_not_the_node(kind: type[TxndbError]) -> None:
     world = run_failing_task(kind("not now"))
-    assert not world.failures and "some work: not now" in world.story
+    assert not world.failures and 'background task "some work" failed: not now' in world.story
 
 
 def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node() -> None:

@@ -285,4 +285,4 @@ def test_read_after_the_snapshot_was_collected_can_be_retried() -> None:
         for _ in range(20):
             world.wait(5)
             assert world.execute(reader, "SELECT v FROM a") == [(0,)]
-    assert "have been collected" in failure.value.detail
+    assert "have since been garbage-collected" in failure.value.detail

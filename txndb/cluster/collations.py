@@ -93,7 +93,9 @@ class CollationMonitor:
                 await self._check_indexes()
         except TxndbError as error:
             if self._check.is_icu_used:
-                self._node.env.event(f"the check of collated indexes is postponed: {error.message}")
+                self._node.env.event(
+                    f"could not check indexes against this node's collations, will retry: {error.message}"
+                )
         finally:
             self._last_round_us = self._node.env.time.monotonic_us()
             self._is_running = False

@@ -34,12 +34,12 @@ CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
 _NAMED_MAX: Final = 8
 _RESOLVED_MESSAGES: Final = {
-    "members": "all members answer",
+    "members": "all nodes are reachable",
     "quorum": "all ranges have a quorum",
-    "replicas": "all ranges have their replicas",
-    "clock": "the clock is within the cluster's bound",
+    "replicas": "all ranges are fully replicated",
+    "clock": "this node's clock is within the cluster's clock error bound",
     "collations": "all indexes match the collations of this node",
-    "icu": "no node is known to have other collations",
+    "icu": "no node is known to have a different ICU library",
 }
 _WARNINGS: Final = {
     "collations": "indexes were built with the collations of another ICU library, and need REINDEX",
@@ -227,7 +227,7 @@ class Health:
         if without_quorum:
             troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(without_quorum)}"
         if under_replicated:
-            troubles["replicas"] = f"ranges short of replicas: {_format_range_ids(under_replicated)}"
+            troubles["replicas"] = f"under-replicated ranges: {_format_range_ids(under_replicated)}"
         if clock_problem := self._clock_keeper.problem():
             troubles["clock"] = f"this node does not serve: {clock_problem}"
         return troubles
@@ -235,10 +235,14 @@ class Health:
     def _log_lease_changes(self) -> None:
         store = self._node.store
         if store.flush_loop.leases_lost > self._logged_leases_lost:
-            self._node.env.event(f"leases lost: {store.flush_loop.leases_lost - self._logged_leases_lost}")
+            self._node.env.event(
+                f"range leases lost: {store.flush_loop.leases_lost - self._logged_leases_lost} "
+                "(on this node since the last report, not counting transfers)"
+            )
         if store.flush_loop.elections_won > self._logged_elections_won:
             self._node.env.event(
-                f"elections won: {store.flush_loop.elections_won - self._logged_elections_won}"
+                f"Raft elections won: {store.flush_loop.elections_won - self._logged_elections_won} "
+                "(by this node since the last report)"
             )
         self._logged_elections_won = store.flush_loop.elections_won
         self._logged_leases_lost = store.flush_loop.leases_lost

@@ -57,7 +57,10 @@ async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None
             reason = "the restore was canceled, because a range has lost all its replicas"
             await set_status(node, job.id, Status.CANCELED, services.wall_us(), reason)
     for name in await _mark_tables(services, spans):
-        node.env.event(f"table {name!r} has lost data: drop it and restore it, or accept the loss")
+        node.env.event(
+            f"table {name!r} has lost data: drop it and restore it from a backup, "
+            "or run ALTER TABLE ... ACCEPT DATA LOSS"
+        )
     await gather([_refuse_earlier_reads(node, replica) for replica in replicas])
     batch = WriteBatch()
     for replica in replicas:

@@ -413,7 +413,7 @@ class Node:
         if error is None:
             return
         if isinstance(error, TxndbError) and (error.of_peer or not isinstance(error, _FATAL_ERRORS)):
-            self.env.event(f"{task.get_name()}: {error.message}")
+            self.env.event(f'background task "{task.get_name()}" failed: {error.message}')
         else:
             self.env.fatal(error)
 
@@ -608,7 +608,7 @@ class Node:
         try:
             items = decode_frame(frame)
         except ProtocolError as error:
-            self.env.event(f"dropped a frame from node {sender}: {error.message}")
+            self.env.event(f"discarded a message from node {sender}: {error.message}")
             return
         for item in items:
             _ITEM_HANDLERS[type(item)](self, sender, item)

@@ -109,9 +109,9 @@ class OutgoingConnection:
         if answer == b"S":
             return await self._socket.start_tls(address.name, conninfo.tls_parameters)
         if answer != b"N":
-            raise ConnectionError("the server did not answer the request for TLS")
+            raise ConnectionError("the server sent no valid response to the TLS request")
         if mode != "prefer":
-            raise ConnectionError(f"the server has no TLS, and sslmode={mode} demands it")
+            raise ConnectionError(f"the server has no TLS, but sslmode={mode} requires it")
         return None
 
     async def _log_in(self, conninfo: Conninfo, end_point: bytes | None) -> None:

@@ -236,7 +236,7 @@ class SqlNode:
             await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
         except (RetryError, UnavailableError) as error:
-            self._node.env.event(f"garbage collection of dropped tables is postponed: {error.message}")
+            self._node.env.event(f"could not garbage-collect dropped tables, will retry: {error.message}")
         finally:
             self._collecting = False
 

@@ -41,7 +41,7 @@ async def should_bootstrap(transport: Transport, others: Sequence[str], event: C
             return True
         if silent != told:
             told = silent
-            event(f"--init: waiting for {', '.join(silent)} to say whether there is a cluster already")
+            event(f"--init: waiting for {', '.join(silent)} to report whether a cluster already exists")
         await asyncio.sleep(JOIN_PAUSE_S)
 
 

@@ -28,7 +28,7 @@ class TcpSocket:
         try:
             reader, writer = await asyncio.open_connection(host, port)
         except ValueError:
-            raise ConnectionError("invalid host name") from None
+            raise ConnectionError(f"invalid host name {host!r}") from None
         silence.keep_probing(writer.get_extra_info("socket"), UNANSWERED_PROBES_MAX)
         return cls(reader, writer)
 

@@ -167,7 +167,9 @@ class JobAdopter:
         self._subscription_count += 1
         try:
             if (claim := await services.jobs.adopt(record.id)) is not None:
-                services.statements.log(f"adopted job {claim.id}, starting run {claim.run}")
+                services.statements.log(
+                    f"this node took over subscription job {claim.id}, starting run {claim.run}"
+                )
                 await Worker(session, claim).run()
         finally:
             self._subscription_count -= 1
@@ -180,7 +182,7 @@ class JobAdopter:
         claim = await services.jobs.adopt(record.id)
         if claim is None:
             return
-        services.statements.log(f"adopted job {claim.id}, starting run {claim.run}")
+        services.statements.log(f"this node took over job {claim.id}, starting run {claim.run}")
         session = await open_job_session(services, claim.id, record.owner)
         session.backend_status.query = record.description
         try:

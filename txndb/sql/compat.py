@@ -35,4 +35,4 @@ async def migrate_definitions(services: SqlServices, log: Callable[[str], None])
             log(message)
     finally:
         await session.close()
-    log("migrated the stored definitions in the catalog")
+    log("converted the catalog's views, defaults and other definitions to this release's format")

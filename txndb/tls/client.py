@@ -65,5 +65,5 @@ class ClientTls(msgspec.Struct, frozen=True):
         if self.sslcertmode != "disable" and (own := self.find_file(self.sslcert, "postgresql.crt")):
             key = self.find_file(self.sslkey, "postgresql.key")
             if key is None:
-                raise FileError(f"the certificate {own} needs sslkey")
+                raise FileError(f"the client certificate {own} has no private key file: set sslkey")
             CertificateChain.read(own, key, self.sslpassword).load_into(context)

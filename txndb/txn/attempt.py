@@ -161,6 +161,6 @@ class Attempt:
         if state.is_sealed and not self.buffer.has_writes:
             raise InternalError(f"an attempt without writes uses the protocol {state.protocol.name}")
         if state.is_sealed and self.yield_ts:
-            raise InternalError("an attempt commits writes after it has yielded")
+            raise InternalError("a transaction attempt commits writes after it has yielded its locks")
         if state.may_have_committed and self.waits.pending_request:
             raise InternalError(f"an attempt waits for a lock in the phase {state.phase.name}")

@@ -280,7 +280,7 @@ class Locker:
         """
         if self.attempt.yield_ts:
             if token:
-                raise self.attempt.fail("it yielded before one of its reads was recorded")
+                raise self.attempt.fail("it yielded its locks while one of its reads was still in progress")
             return
         footprint = self.attempt.footprint
         earlier_token = footprint.token_for(descriptor)

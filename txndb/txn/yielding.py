@@ -92,7 +92,7 @@ async def wait_until_valid(attempt: Attempt) -> None:
     if not validation.done():
         await asyncio.wait([validation])  # A canceled statement must not cancel the validation.
     if validation.cancelled():
-        raise attempt.fail("its node stopped while it yielded")
+        raise attempt.fail("its node stopped while it was yielding its locks")
     attempt.check_not_wounded()
 
 
@@ -120,7 +120,9 @@ async def read(gateway: Gateway, attempt: Attempt, key: bytes, request: api.Lock
             key, as_snapshot_read(attempt, request), gateway.sender.deadline_us()
         )
     except SnapshotTooOldError:
-        raise attempt.fail("it has yielded, and the versions of its snapshot have been collected") from None
+        raise attempt.fail(
+            "it yielded its locks, and the row versions of its snapshot have since been garbage-collected"
+        ) from None
 
 
 def as_snapshot_read(attempt: Attempt, request: api.LockingRequest) -> api.SnapshotGet | api.SnapshotScan:

@@ -28,6 +28,6 @@ def test_no_replica_is_quarantined_if_no_quorum_agrees():
     world = PlaceWorld(consistency_check_interval=1_000_000)
     for number in (1, 2):
         lose_a_row(world, number)
-    world.until(lambda: world.log_lines_with("no quorum agrees"))
+    world.until(lambda: world.log_lines_with("no majority has the same checksum"))
     world.wait(1)
     assert not world.log_lines_with("quarantined")

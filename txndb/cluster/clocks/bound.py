@@ -150,7 +150,7 @@ class ClockBound:
             if self._last_error != error.message:
                 self._last_error = error.message
                 self._node.env.event(
-                    f"could not raise the clock error bound for this node's clock: {error.message}"
+                    f"could not raise the clock error bound to cover this node's clock error: {error.message}"
                 )
         finally:
             self._raising = False

@@ -296,11 +296,11 @@ class ClockWatch:
             self._clock.contradicted = outvoted
             verdict = "stops serving" if outvoted else "serves again"
             self._env.event(
-                f"clock: {disagree_count} members disagree with this node's time and {agree_count - 1} agree: "
-                f"this node {verdict}"
+                f"this node {verdict}: its clock disagrees with {disagree_count} other members "
+                f"and agrees with {agree_count - 1}"
             )
             if outvoted and host_id is not None:
                 self._env.event(
-                    "the members do not share one clock, though they seem to be on one host: "
-                    "start this node again with --join, and the bound on clock error is raised"
+                    "the members seem to be on one host, but their clocks differ: "
+                    "restart this node with --join, which raises the clock error bound"
                 )

@@ -216,7 +216,7 @@ class NodeCopies:
         if reason:
             interest.reason = reason
             interest.refused_until_us = self._node.env.time.monotonic_us() + REFUSED_US
-            self._node.env.event(f"the columnar copy of table {copy.table.table_id} is dropped: {reason}")
+            self._node.env.event(f"dropped the columnar copy of table {copy.table.table_id}: {reason}")
 
     async def _delete(self, copy: Copy) -> None:
         with suppress(ColumnarError):  # the whole database is being deleted, or soon will be

@@ -130,7 +130,7 @@ class SlotMonitor:
             return True
 
         if await commit_alone(self._node, end) and reason is not None:
-            self._node.env.event(f"replication slot {seen.name} is invalidated, because {reason}")
+            self._node.env.event(f"invalidated replication slot {seen.name}, because {reason}")
 
     async def invalidate_after_recovery(self) -> None:
         """Invalidate all slots if this store was recovered by force. Until then, its ranges serve no changes."""

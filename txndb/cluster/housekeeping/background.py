@@ -223,7 +223,9 @@ class BackgroundTasks:
         try:
             await recovery.recover(sender, attempt, record.anchor, local_span, deadline_us)
         except UnavailableError as error:
-            self._node.env.event(f"recovery of transaction {attempt.hex()} is postponed: {error.message}")
+            self._node.env.event(
+                f"could not recover in-doubt transaction {attempt.hex()}, will retry: {error.message}"
+            )
         finally:
             self._recovering.pop(attempt, None)
 
@@ -255,7 +257,8 @@ class BackgroundTasks:
             )
         except UnavailableError as error:
             self._node.env.event(
-                f"resolving transaction {decision.attempt.hex()} is postponed: {error.message}"
+                f"could not apply the outcome of transaction {decision.attempt.hex()} to its ranges, "
+                f"will retry: {error.message}"
             )
         finally:
             self._recovering.pop(decision.attempt, None)

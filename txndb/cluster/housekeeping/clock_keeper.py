@@ -82,7 +82,9 @@ class ClockKeeper:
             return
         time = self._node.clock.time
         direction = "forward" if step_us > 0 else "back"
-        self._node.env.event(f"the clock was set {direction} by {problems.format_duration(abs(step_us))}")
+        self._node.env.event(
+            f"the system clock was set {direction} by {problems.format_duration(abs(step_us))}"
+        )
         self._is_agreed = False
         self._stepped.set()
         if not self._is_confirming and not self._others() and not time.offset_us and self._is_usable():
@@ -157,7 +159,7 @@ class ClockKeeper:
                 "either the clock is wrong or it was wrong earlier. Database time runs ahead by that offset"
             )
         else:
-            node.env.event("database time no longer needs an offset")
+            node.env.event("removed the time offset: database time follows the system clock again")
 
     def _others(self) -> Mapping[NodeId, Member]:
         """Return the other members, without those that are decommissioned or were declared lost."""

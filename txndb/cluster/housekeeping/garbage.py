@@ -248,7 +248,7 @@ class GarbageCollector:
                 effect = await waiter
         except TxndbError as error:
             self._node.env.event(
-                f"garbage collection of range {replica.range_id} is postponed: {error.message}"
+                f"could not garbage-collect range {replica.range_id}, will retry: {error.message}"
             )
             return None
         except TimeoutError:

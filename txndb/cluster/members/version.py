@@ -105,12 +105,14 @@ class ClusterVersion:
         version = self._common_version()
         try:
             await self._raise(version)
-            self._node.env.event(f"the cluster's version is {version}")
+            self._node.env.event(f"raised the cluster version to {version}")
             self._last_error = ""
         except TxndbError as error:
             if self._last_error != error.message:
                 self._last_error = error.message
-                self._node.env.event(f"the cluster's version cannot be raised yet: {error.message}")
+                self._node.env.event(
+                    f"could not raise the cluster version to {version}, will retry: {error.message}"
+                )
         finally:
             self._raising = False
 

@@ -156,7 +156,9 @@ class Decommissioner:
             return replace(policy, stages=policy.stages | {node_id: DecommissionStage(stage + 1)})
 
         await self._keeper.change(change)
-        self._node.env.event(f"node {node_id} is {self._node.policy.stage(node_id).name.lower()}")
+        self._node.env.event(
+            f'the decommissioning of node {node_id} is at stage "{self._node.policy.stage(node_id).name.lower()}"'
+        )
 
     async def _is_stage_complete(self, node_id: NodeId, stage: DecommissionStage) -> bool:
         node = self._node

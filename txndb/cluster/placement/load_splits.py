@@ -73,7 +73,7 @@ class LoadSplitter:
             if split_key is not None and holder.serving and not holder.has_long_transaction():
                 await self._node.split_queue.split(split_key, mergeable=True)
                 holder.meter.load //= 2
-                self._node.env.event(f"range {range_id} is split ({self.splitting[range_id]})")
+                self._node.env.event(f"split range {range_id} (reason: {self.splitting[range_id]})")
         finally:
             del self.splitting[range_id]
 

@@ -114,7 +114,7 @@ class MergeQueue:
                 if holder.state.freeze is None and await self._merge(holder):
                     del self._attempts[range_id]
                     self.merged_count += 1
-                    self._node.env.event(f"range {range_id} is merged into its left neighbour")
+                    self._node.env.event(f"merged range {range_id} into the preceding range")
                     return
             with suppress(UnavailableError):  # the next round continues
                 await self._thaw(replica, holder)

@@ -237,7 +237,7 @@ class ReplicateQueue:
                 for delay_us in REMINDER_DELAYS_US:
                     heappush(self._reminders, (now_us + delay_us, replica.range_id, change.remove))
             self._node.env.event(
-                f"range {replica.range_id}: {describe(change)} ({change.reason.name.lower()})"
+                f"range {replica.range_id}: {describe(change)} (reason: {change.reason.name.lower()})"
             )
 
     def _propose(self, replica: Replica, config: Config) -> bool:

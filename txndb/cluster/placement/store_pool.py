@@ -112,7 +112,7 @@ class StorePool:
         }
         for member in sorted(dead.keys() - self._dead):
             node.env.event(
-                f"node {member} counts as dead: its replicas are replaced where another node can take them"
+                f"node {member} is considered dead: its replicas will be rebuilt on other nodes where possible"
             )
         self._dead = dead
         return newly_silent

@@ -132,8 +132,11 @@ class ConsistencyChecker:
             f"node {node_of(replica_id)} has {checksum.hex()[:12]}"
             for replica_id, checksum in checksums.items()
         )
-        verdict = "" if agreed else "; no quorum agrees, so none is rebuilt"
-        self._node.env.event(f"the replicas of range {range_id} differ at index {index}: {listing}{verdict}")
+        verdict = "" if agreed else "; no majority has the same checksum, so no replica is rebuilt"
+        self._node.env.event(
+            f"the replicas of range {range_id} have different checksums at Raft log index {index}: "
+            f"{listing}{verdict}"
+        )
         for replica_id, checksum in checksums.items():
             if agreed and checksum != agreed:
                 await self._ask(ChecksumRequest(range_id, replica_id, index, agreed))

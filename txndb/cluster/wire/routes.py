@@ -173,7 +173,7 @@ class Routes:
             if hop != old_relay:
                 node.env.event(f"node {peer} does not answer directly, and is reached through node {hop}")
         elif old_relay:
-            node.env.event(f"node {peer} is no longer reached through node {old_relay}")
+            node.env.event(f"stopped relaying messages to node {peer} through node {old_relay}")
         if hop:
             self._hops[peer] = hop
             node.on_reachable(peer)

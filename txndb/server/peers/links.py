@@ -391,7 +391,9 @@ class Incoming(asyncio.Protocol):
             if self._receiver is None:
                 frames = self._handshake(frames)
         except ProtocolError as e:
-            self._registry.event(f"closed the connection of {self._peer_address()}: {e}")
+            self._registry.event(
+                f"closed the peer connection from {self._peer_address()} after a protocol error: {e}"
+            )
             self.transport.abort()
             return
         receiver = self._receiver

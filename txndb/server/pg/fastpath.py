@@ -162,7 +162,7 @@ class FastPath:
         try:
             self._finish(answer)
         except Exception:
-            log.exception("could not send the response to a batched statement")
+            log.exception("closing a client connection: could not send the result of its batched statement")
             self._stream.hang_up()
         self._stream.release(count)
 

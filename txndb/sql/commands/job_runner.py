@@ -174,7 +174,7 @@ async def run_claimed(
             await _record_end(session, claim, partial(claim.end, error))
         except ClaimLostError:
             return False
-        services.statements.log(f"job {claim.id} has failed with SQLSTATE {error.code}")
+        services.statements.log(f"job {claim.id} has failed with SQLSTATE {error.code}: see SHOW JOBS")
         _prune_soon(services)
         raise
     except Exception as error:

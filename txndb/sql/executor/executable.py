@@ -66,7 +66,7 @@ class _Draft(Operator):
     """The operator of a query that was not compiled, because each execution runs a custom plan."""
 
     async def collect(self, x: ExecContext) -> Rows:
-        raise InternalError("the draft of a plan was run instead of a custom plan")
+        raise InternalError("an uncompiled generic plan was executed instead of a custom plan")
 
 
 class Executable:

@@ -46,7 +46,10 @@ def spilled_by_reference(container: C) -> C:
 
 def _referenced(identity: int) -> NoReturn:
     """Stands for such an instance in a pickle. `_Unpickler` replaces this function."""
-    raise InternalError(f"the spilled reference {identity} was read through another account")
+    raise InternalError(
+        f"a spilled row refers to in-memory object {identity}, but "
+        "was read without the memory account that holds it"
+    )
 
 
 class _Unpickler(pickle.Unpickler):

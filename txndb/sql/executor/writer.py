@@ -318,7 +318,9 @@ class RowWriter:
                         error.row = position
                         raise error
                     taken_keys.add(key)
-        raise InternalError(f'a key of table "{self.codec.table.name}" is taken, but belongs to no new row')
+        raise InternalError(
+            f'found a duplicate key in table "{self.codec.table.name}", but none of the inserted rows has it'
+        )
 
     def _unique_entry_keys(self, rows: Rows) -> list[bytes]:
         """Return the keys that these rows claim in the unique secondary indexes."""

@@ -66,7 +66,10 @@ class Claim:
                 async with asyncio.timeout(UNREACHABLE_S):
                     await self.check()
             except TimeoutError:
-                raise UnavailableError(f'this node cannot reach replication slot "{self._name}"') from None
+                raise UnavailableError(
+                    f'this node cannot reach replication slot "{self._name}": '
+                    f"reading its state timed out after {UNREACHABLE_S:g} s"
+                ) from None
 
     async def _read_own(self, view: ReadView) -> Slot:
         slot = await read_slot(view, self._name)

@@ -28,6 +28,7 @@ from txndb.sql.subscriptions.pgoutput import (
 )
 from txndb.sql.subscriptions.state import Checkpoint
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sql.types.lsn import format_lsn
 
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 MESSAGE_OVERHEAD_BYTES: Final = 150
@@ -157,7 +158,9 @@ class Receiver:
         match message := parse_message(payload):
             case Begin():
                 if self._open is not None:
-                    raise ProtocolError("a transaction begins inside another")
+                    raise ProtocolError(
+                        "the publisher sent BEGIN before the COMMIT of the previous transaction"
+                    )
                 age_us = max(0, sent_us - message.commit_time_us)
                 self._open = SourceTransaction(message.commit_lsn, max(1, self._wall_us() - age_us))
             case Commit():
@@ -170,7 +173,7 @@ class Receiver:
 
     def _current(self) -> SourceTransaction:
         if self._open is None:
-            raise ProtocolError("a change or commit is outside of any transaction")
+            raise ProtocolError("the publisher sent a change or COMMIT without a preceding BEGIN")
         return self._open
 
     def _on_relation(self, relation: Relation, payload: bytes) -> None:
@@ -178,7 +181,9 @@ class Receiver:
             return
         self._relation_bytes += len(payload) + MESSAGE_OVERHEAD_BYTES
         if self._relation_bytes > RELATION_BYTES_MAX:
-            raise ProtocolError("the stream has described too many relations")
+            raise ProtocolError(
+                f"the publisher's Relation messages exceed the limit of {RELATION_BYTES_MAX} bytes"
+            )
         self._relations[relation.oid] = payload, relation
 
     def _add_change(self, oids: tuple[int, ...], payload: bytes) -> None:
@@ -189,14 +194,20 @@ class Receiver:
         try:
             change = tuple([used.setdefault(self._relations[oid][1], len(used)) for oid in oids]), payload
         except KeyError as error:
-            raise ProtocolError(f"relation {error} has not been described") from None
+            raise ProtocolError(
+                f"the publisher sent a change to relation OID {error} before its Relation message"
+            ) from None
         transaction.changes.append(change, self._budget)
         transaction.size_bytes += _size_of(change)
 
     def _on_commit(self, commit: Commit) -> None:
         transaction = self._current()
         if not self.received_lsn <= transaction.commit_lsn == commit.commit_lsn < commit.end_lsn:
-            raise ProtocolError("a commit is out of order")
+            raise ProtocolError(
+                f"the publisher sent a COMMIT out of order: commit LSN {format_lsn(commit.commit_lsn)}, "
+                f"end LSN {format_lsn(commit.end_lsn)}, BEGIN announced {format_lsn(transaction.commit_lsn)}, "
+                f"already received up to {format_lsn(self.received_lsn)}"
+            )
         transaction.end_lsn = commit.end_lsn
         self.received_lsn = commit.end_lsn
         self.queue.append(transaction)

@@ -124,7 +124,8 @@ class Capacity:
                 self._env.event("disk: space is available again")
             elif for_entries:
                 self._env.event(
-                    "disk: nearly full; new data is refused, and leases move to nodes with free space"
+                    f"disk: nearly full ({self.free_bytes >> 20}MB free); this node refuses new data, "
+                    "and its range leases move to nodes with free space"
                 )
             else:
                 self._env.event("disk: full; this node's replicas fall behind until space is freed")

@@ -110,7 +110,8 @@ class Target:
     def parse(self, cells: Cells, env: EvalContext) -> Row:
         if len(cells) != len(self._parsers):
             raise ProtocolError(
-                f'the publisher sent a row with the wrong number of columns for "{self.relation}"'
+                f'the publisher sent a row with the wrong number of columns for "{self.relation}": '
+                f"expected {len(self._parsers)}, got {len(cells)}"
             )
         return tuple(
             [

@@ -136,7 +136,7 @@ class Worker:
                 await self._on_error(error)
             except Exception as error:  # noqa: BLE001 - a bug must show in the subscription's status
                 self._services.statements.log(
-                    f"a job failed with an unexpected exception: {traceback.format_exc()}"
+                    f"subscription job {self._claim.id} failed with an unexpected exception: {traceback.format_exc()}"
                 )
                 await self._on_error(InternalError(f"internal error: {type(error).__name__}"))
             await asyncio.sleep(self._retry_s)
@@ -303,7 +303,8 @@ class Worker:
         failure = self._describe(error)
         if failure != report.failure:
             self._services.statements.log(
-                f"job {self._claim.id} has failed with SQLSTATE {error.code}: see txndb_internal.subscriptions"
+                f"subscription job {self._claim.id} has failed with SQLSTATE {error.code}: "
+                "see txndb_internal.subscriptions"
             )
         report.failure = failure
         report.sync_error_count += bool(report.copying_table_id)
