@@ -1,4 +1,4 @@
-"""A node's memory budget tells holders when to spill, and refuses the largest consumer first."""
+"""A node's memory budget tells its consumers when to spill to disk, and refuses the largest consumer first."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def _assert_refused(reservation: Reservation, size: int) -> None:
     assert reservation.budget.bytes == before
 
 
-def test_tiny_share_makes_a_write_buffer_spill_and_refuses_nothing() -> None:
+def test_write_buffer_over_its_memory_limit_is_told_to_spill_instead_of_failing() -> None:
     budget = MemoryBudget(NodeLimits(write_buffer_bytes=300))
     buffer = budget.open(MemoryKind.WRITE_BUFFER, b"a")
     assert not buffer.resize(300)
@@ -27,14 +27,14 @@ def test_tiny_share_makes_a_write_buffer_spill_and_refuses_nothing() -> None:
     assert (budget.bytes, budget.reservations) == (0, {})
 
 
-def test_holders_within_their_shares_spill_when_the_node_is_short() -> None:
+def test_write_buffer_under_its_own_limit_is_told_to_spill_when_the_node_is_low_on_memory() -> None:
     budget = MemoryBudget(working_bytes=80 * MB)
     spills = [budget.open(MemoryKind.WRITE_BUFFER, bytes([number])).resize(9 * MB) for number in range(5)]
     assert spills == [False, False, False, False, True]
     assert not budget.open(MemoryKind.QUERY, 1).resize(1000)
 
 
-def test_largest_consumer_is_refused_first_and_the_overdraft_is_bounded() -> None:
+def test_memory_budget_refuses_the_largest_consumer_first_and_lets_others_exceed_it_only_slightly() -> None:
     budget = MemoryBudget(working_bytes=80 * MB)
     large, medium, small = (budget.open(MemoryKind.QUERY, session) for session in (1, 2, 3))
     large.pin(70 * MB)

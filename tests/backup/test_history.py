@@ -37,7 +37,7 @@ def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
         assert found == sorted(expected, key=lambda v: (v[0], -v[1]))
 
 
-def test_every_integer_descriptor_field_is_classified_as_an_id_or_not():
+def test_restore_knows_for_every_integer_descriptor_field_whether_it_holds_an_object_id():
     """Fail when a descriptor gains an integer field that `holds_ids` does not recognize and that is not listed here.
 
     RESTORE gives objects new ids, and uses `holds_ids` to tell from a field's name whether to update it. A field that

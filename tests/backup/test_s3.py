@@ -129,7 +129,7 @@ def proxy(bucket, monkeypatch):
         thread.join()
 
 
-def test_uploads_carry_a_checksum_and_deletions_name_one_object(bucket, proxy):
+def test_s3_upload_carries_a_checksum_and_deletion_uses_a_single_object_request(bucket, proxy):
     async def run():
         location = open_location(bucket)
         await location.write("locked", b"data")

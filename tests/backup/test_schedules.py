@@ -257,7 +257,7 @@ def test_schedule_that_ran_under_a_future_date_runs_again_once_the_clock_is_corr
         ("0 3 * * SUN-SUN", "0 3 * * 0"),
     ],
 )
-def test_other_spellings_of_a_cron_expression_name_the_same_times(expression, equivalent):
+def test_equivalent_cron_expressions_give_the_same_next_run_time(expression, equivalent):
     for day in range(7):
         after_us = day * 86_400_000_000
         assert next_time(expression, after_us) == next_time(equivalent, after_us)

@@ -50,7 +50,7 @@ def restored(world, wall_us):
     return world.at(1, "DROP TABLE IF EXISTS t", restore, "TABLE t")[0][0]
 
 
-def test_t9_earlier_backups_restore_to_a_moment_after_the_clock_was_in_1970(world):
+def test_t9_point_in_time_restore_works_after_the_clock_was_temporarily_set_to_1970(world):
     back_up(world, "INTO")
     moment_us = set_value(world, 1)
     set_value(world, 2)
@@ -60,7 +60,7 @@ def test_t9_earlier_backups_restore_to_a_moment_after_the_clock_was_in_1970(worl
     assert restored(world, moment_us) == 1
 
 
-def test_t9_backups_show_and_restore_wall_times_across_changes_of_the_offset(world):
+def test_t9_point_in_time_restore_uses_wall_clock_times_after_the_time_offset_changed(world):
     back_up(world, "INTO")
     before_us = set_value(world, 1)
     back_up(world)
@@ -79,7 +79,7 @@ def test_t9_backups_show_and_restore_wall_times_across_changes_of_the_offset(wor
     assert [restored(world, wall_us) for wall_us in (before_us, during_us, end_us)] == [1, 2, 3]
 
 
-def test_t9_moment_whose_offset_no_backup_records_is_refused(world):
+def test_t9_point_in_time_restore_is_refused_if_no_backup_recorded_the_time_offset_of_that_time(world):
     back_up(world, "INTO")
     set_clock(world, -2 * MINUTE_US)
     set_clock(world, 0)
@@ -110,7 +110,7 @@ def test_t9_schedule_and_backup_age_recover_after_the_clock_was_ahead(world):
     assert 0 <= world.node(1).metrics()["txndb_backup_age_seconds"] < 20
 
 
-def test_t9_backup_that_would_sort_before_those_of_another_cluster_is_refused(world):
+def test_t9_backup_is_refused_if_another_clusters_backup_in_the_location_has_a_later_timestamp(world):
     set_clock(world, 30 * DAY_US)
     set_clock(world, 0)
     back_up(world, "INTO")

@@ -50,7 +50,7 @@ def _corrupt_last_read(ops: list[Op]) -> list[Op]:
     ("workload", "models"),
     [("register", {"cas-register": _cas_register, "kv": _kv}), ("set", {"total-queue": _queue})],
 )
-def test_history_converted_for_another_checker_is_valid_until_one_read_is_corrupted(
+def test_kv_cas_and_queue_checkers_accept_a_converted_history_and_reject_it_with_a_corrupted_read(
     workload: str, models: dict[str, Callable[[list[Op]], Iterator[Op]]]
 ) -> None:
     request = Request(workload=workload, faults="none", nodes=3, seconds=1.0)

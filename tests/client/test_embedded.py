@@ -1,4 +1,4 @@
-"""Tests of how an embedded database is named, and of what happens to it at a fork or when nobody closes it."""
+"""Tests of how `connect` finds an embedded database, and of embedded databases that are forked or never closed."""
 
 import gc
 import subprocess
@@ -13,14 +13,16 @@ from txndb.server.disk.datadir import DataDir
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
-def test_forked_children_work_or_fail_at_once_and_leave_the_parent_alone(tmp_path):
+def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.stdout, result.stderr) == ("4\n", "")
 
 
 @pytest.mark.parametrize("is_in_cycle", [False, True])
-def test_dropped_connection_rolls_back_and_frees_its_directory(tmp_path, monkeypatch, is_in_cycle):
+def test_garbage_collected_connection_rolls_back_and_unlocks_its_data_directory(
+    tmp_path, monkeypatch, is_in_cycle
+):
     monkeypatch.setattr("txndb.client.embedded_dialer.RELEASE_WAIT_S", 60)
     first = txndb.connect(tmp_path, autocommit=True)
     first.execute("CREATE TABLE t (a int PRIMARY KEY)")
@@ -34,7 +36,7 @@ def test_dropped_connection_rolls_back_and_frees_its_directory(tmp_path, monkeyp
     DataDir.open(tmp_path).close()
 
 
-def test_libpq_string_means_the_same_as_a_url():
+def test_libpq_connection_string_is_parsed_like_the_equivalent_url():
     text = r" host=a,b port = 1,2 user=app password='x \' ://y' dbname=shop sslmode=require txndb.some=1"
     url = "postgresql://app:x%20'%20%3A%2F%2Fy@a:1,b:2/shop?sslmode=require&txndb.some=1"
     assert parse_target(text) == parse_target(url)
@@ -49,25 +51,27 @@ def test_libpq_string_means_the_same_as_a_url():
         ("[::1]:7432/shop", "address of a server"),
     ],
 )
-def test_mistyped_address_is_not_taken_for_a_directory(target, message):
+def test_mistyped_server_address_is_rejected_instead_of_opened_as_a_data_directory(target, message):
     with pytest.raises(txndb.InterfaceError, match=message) as caught:
         parse_target(target)
     assert "sesame" not in str(caught.value)
 
 
-def test_home_directory_is_expanded(tmp_path, monkeypatch):
+def test_tilde_in_a_database_path_expands_to_the_home_directory(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert parse_target("~/bank").path == parse_target(Path("~/bank")).path == str(tmp_path / "bank")
 
 
 @pytest.mark.parametrize("name", ["host=a password=b", "localhost:7432", "~/bank"])
-def test_existing_database_keeps_a_name_that_looks_like_something_else(tmp_path, monkeypatch, name):
+def test_existing_data_directory_is_used_even_if_its_name_looks_like_an_address_or_has_a_tilde(
+    tmp_path, monkeypatch, name
+):
     monkeypatch.chdir(tmp_path)
     DataDir.open(tmp_path / name).close()
     assert parse_target(name).path == str(tmp_path / name)
 
 
-def test_start_up_options_that_set_nothing_cause_a_warning():
+def test_malformed_startup_options_are_ignored_with_a_warning():
     with txndb.connect(options={"options": "-c work_mem=7MB statement_timeout=5s -c lock_timeout"}) as conn:
         assert conn.notices == [
             "WARNING:  ignoring invalid start-up options: statement_timeout=5s -c lock_timeout"

@@ -260,7 +260,7 @@ def test_disconnect_during_a_commit_sent_as_sql_text_reports_an_unknown_outcome(
         ("COMMITTED", False),
     ],
 )
-def test_has_commit_detects_commit_statements_in_sql_text(sql: str, commits: bool) -> None:
+def test_driver_detects_commit_statements_in_sql_text(sql: str, commits: bool) -> None:
     assert _has_commit(sql) == commits
 
 

@@ -209,7 +209,7 @@ def test_M7_commit_proposed_after_quorum_loss_has_an_unknown_outcome(world: Clus
 @pytest.mark.parametrize(
     "step", [api.TransferLocks, api.Recover, api.Release], ids=lambda step: step.__name__
 )
-def test_K2_commit_that_passes_its_locks_to_a_retry_succeeds_despite_a_concurrent_split(
+def test_K2_commit_that_waits_for_a_write_lock_succeeds_despite_a_concurrent_split(
     world: Cluster, step: type
 ) -> None:
     holder = world.node(3).begin()

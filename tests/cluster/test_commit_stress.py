@@ -201,7 +201,9 @@ def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     dispose_worlds()
 
 
-def test_treating_a_declined_commit_as_final_reports_wrong_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stress_test_detects_a_gateway_that_assumes_a_declined_commit_request_has_aborted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     ask_outcome = AnchorClient.ask_outcome
 
     async def assume_abort_if_declined(self):

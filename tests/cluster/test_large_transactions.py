@@ -1,4 +1,7 @@
-"""Transactions that spill their writes and escalate their locks, beside other transactions and failures (W1 to W4)."""
+"""Tests of transactions that spill their writes to disk and escalate their row locks to span locks.
+
+The tests add concurrent transactions and failures (rules W1 to W4).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ LOAD = f"INSERT INTO big SELECT g, repeat('x', 500) FROM generate_series(1, {ROW
 
 
 def small_world(**options):
-    """Return a cluster in which 30 locks escalate, with a table whose keys are the multiples of ten."""
+    """Return a cluster that escalates locks once a transaction holds 30. The keys of `t` are multiples of ten."""
     world = LeaseWorld(**options)
     world.at(
         1,
@@ -52,7 +55,7 @@ def is_blocked(world, statement):
 
 
 def during_commit(monkeypatch, action):
-    """Await `action` once, when a large transaction has staged all its parts."""
+    """Await `action` once during a large commit, after all of the transaction's writes have been prepared."""
     fix_bounds = Participants._fix_bounds
     actions = [action]
 
@@ -66,7 +69,7 @@ def during_commit(monkeypatch, action):
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_W2_escalation_leaves_out_other_transactions_keys_and_small_tables(level):
+def test_W2_lock_escalation_skips_keys_locked_by_other_transactions_and_tables_with_few_locks(level):
     world = small_world()
     other = world.connect(1)
     world.execute(other, "BEGIN", "INSERT INTO t VALUES (3005, 7)")
@@ -89,7 +92,7 @@ def test_W2_escalation_leaves_out_other_transactions_keys_and_small_tables(level
 
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
-def test_W2_rollback_to_a_savepoint_keeps_a_span_that_covers_an_earlier_lock(level, earlier):
+def test_W2_rollback_to_a_savepoint_keeps_an_escalated_lock_that_covers_an_earlier_row_lock(level, earlier):
     world = small_world()
     large = world.connect(2)
     world.execute(
@@ -102,7 +105,7 @@ def test_W2_rollback_to_a_savepoint_keeps_a_span_that_covers_an_earlier_lock(lev
     assert world.at(3, "SELECT count(*), sum(v) FROM t") == [(ROWS, 1)]
 
 
-def test_W2_read_committed_releases_a_span_that_covers_no_earlier_lock():
+def test_W2_read_committed_rollback_to_a_savepoint_releases_an_escalated_lock_that_covers_no_older_lock():
     world = small_world()
     large = world.connect(2)
     world.execute(
@@ -114,7 +117,7 @@ def test_W2_read_committed_releases_a_span_that_covers_no_earlier_lock():
     world.execute(large, "COMMIT")
 
 
-def test_W2_repeated_reads_of_a_few_rows_do_not_escalate():
+def test_W2_repeated_reads_of_a_few_rows_do_not_cause_lock_escalation():
     world = small_world()
     reader = world.connect(2)
     world.execute(reader, "BEGIN", *["SELECT FROM t WHERE k IN (10, 6000)"] * 50)
@@ -130,7 +133,7 @@ def test_W2_locks_do_not_escalate_in_an_older_cluster():
     world.execute(large, "COMMIT")
 
 
-def test_K11_large_statement_restarts_if_one_of_its_last_rows_has_changed(monkeypatch):
+def test_K11_large_read_committed_update_restarts_if_one_of_its_last_rows_changed_concurrently(monkeypatch):
     monkeypatch.setattr("txndb.ranges.reading.SCAN_PAGE_ROWS_MAX", 50)
     world = small_world()
     other = world.connect(1)
@@ -145,7 +148,7 @@ def test_K11_large_statement_restarts_if_one_of_its_last_rows_has_changed(monkey
     assert world.at(3, "SELECT sum(v) FROM t") == [(ROWS + 1000,)]
 
 
-def test_W4_ranges_are_split_before_they_hold_staged_parts_that_are_only_in_the_engine(monkeypatch):
+def test_W4_large_commit_splits_ranges_in_advance_and_keeps_no_prepared_writes_in_replica_memory(monkeypatch):
     world = small_world()
     monkeypatch.setattr(world.node(2), "range_bytes_max", lambda key: 100_000)
     monkeypatch.setattr("txndb.txn.buffer.sorted_run.BLOCK_WRITES_MAX", 10)
@@ -176,7 +179,7 @@ def test_W4_split_that_times_out_does_not_fail_the_commit(monkeypatch):
 
 
 @pytest.mark.parametrize("short_node", [1, 3])
-def test_W4_staging_is_refused_if_a_replica_could_not_resolve_it(monkeypatch, short_node):
+def test_W4_large_commit_is_refused_if_a_replica_lacks_the_disk_space_to_apply_it(monkeypatch, short_node):
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
     world = small_world()
     with monkeypatch.context() as patch:
@@ -189,7 +192,7 @@ def test_W4_staging_is_refused_if_a_replica_could_not_resolve_it(monkeypatch, sh
     assert world.at(2, LOAD, "SELECT count(*) FROM big") == [(ROWS + 1,)]
 
 
-def test_M6_old_transaction_commits_in_a_range_in_which_it_had_no_lock(monkeypatch):
+def test_M6_long_running_transaction_can_commit_writes_to_a_range_in_which_it_held_no_lock(monkeypatch):
     monkeypatch.setattr(write_set, "SMALL_KEYS_MAX", 10)
     monkeypatch.setattr(committer, "RENEWED_AFTER_US", OUTCOME_TTL_US // 10)
     world = small_world()
@@ -231,13 +234,13 @@ def world_with_meddling_trigger(children):
     return world
 
 
-def test_cascade_does_not_move_a_child_twice_when_it_repeats_a_search():
+def test_on_update_cascade_fails_instead_of_updating_a_child_row_twice_after_a_trigger_changed_it():
     world = world_with_meddling_trigger(children=2)
     with pytest.raises(SqlError, match="already modified"):
         world.at(1, "UPDATE parent SET k = k - 1")
 
 
-def test_cascade_follows_a_child_of_a_later_batch_that_a_trigger_has_changed():
+def test_large_on_update_cascade_updates_a_child_row_that_a_trigger_changed_in_an_earlier_batch():
     world = world_with_meddling_trigger(children=9000)
     world.at(1, "UPDATE parent SET k = k + 100")
     rows = world.at(1, "SELECT p, count(*), sum(n) FROM child GROUP BY p ORDER BY p")
@@ -245,7 +248,7 @@ def test_cascade_follows_a_child_of_a_later_batch_that_a_trigger_has_changed():
 
 
 @pytest.mark.parametrize("later", [(), ("SAVEPOINT s", "SET CONSTRAINTS ALL IMMEDIATE")])
-def test_rollback_deletes_the_scratch_file_of_deferred_checks(monkeypatch, later):
+def test_rollback_deletes_the_spill_file_of_deferred_constraint_checks(monkeypatch, later):
     files = []
 
     def open_scratch():

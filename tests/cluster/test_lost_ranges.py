@@ -79,7 +79,7 @@ def recovered(world):
     return world
 
 
-def test_table_refuses_every_way_to_its_rows_until_it_is_dropped_and_restored():
+def test_table_with_a_lost_range_rejects_reads_and_writes_until_it_is_dropped_and_restored():
     world = with_lonely_range()
     ((before,),) = world.sql("SELECT now()::text")
     recovered(world)
@@ -112,7 +112,7 @@ def test_table_refuses_every_way_to_its_rows_until_it_is_dropped_and_restored():
 
 
 @pytest.mark.parametrize(("relation", "count"), [("TABLE part", 80), ("INDEX by_v", 100)])
-def test_accepting_the_loss_rebuilds_the_indexes_from_the_remaining_rows(relation, count):
+def test_accept_data_loss_rebuilds_the_indexes_from_the_remaining_rows(relation, count):
     world = recovered(with_lonely_range(relation))
     assert world.refusal("TABLE part") == LOST
     world.sql("ALTER TABLE whole ACCEPT DATA LOSS", "SET enable_seqscan = off")
@@ -124,7 +124,7 @@ def test_accepting_the_loss_rebuilds_the_indexes_from_the_remaining_rows(relatio
         assert world.refusal(f"ALTER TABLE child VALIDATE CONSTRAINT {key}")[0] == "23503"
 
 
-def test_no_node_reads_the_empty_range_before_the_table_is_marked_even_across_a_restart(monkeypatch):
+def test_lost_range_is_never_read_as_empty_even_if_a_node_restarts_during_recovery(monkeypatch):
     world = with_lonely_range()
     monkeypatch.setattr(lost_ranges, "_mark_tables", lambda *_: asyncio.Event().wait())
     give_up(world)
@@ -143,7 +143,7 @@ def test_no_node_reads_the_empty_range_before_the_table_is_marked_even_across_a_
     assert world.sql("TRUNCATE part CASCADE", "TABLE part") == []
 
 
-def test_ddl_that_was_committing_in_the_lost_range_does_not_block_the_start():
+def test_ddl_that_was_committing_in_a_lost_range_does_not_block_startup_after_recovery():
     world = with_lonely_range()
     world.sql("BEGIN", "UPDATE part SET v = 0 WHERE k = 60", "CREATE TABLE made (k int)")
     world.pause(4)
@@ -160,7 +160,9 @@ def test_ddl_that_was_committing_in_the_lost_range_does_not_block_the_start():
 
 @pytest.mark.parametrize("is_anchor_lost", [True, False])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_table_is_marked_if_a_commit_in_it_can_no_longer_be_completed(monkeypatch, is_anchor_lost, restarts):
+def test_table_reports_possible_data_loss_if_a_commit_to_it_depended_on_a_lost_range(
+    monkeypatch, is_anchor_lost, restarts
+):
     """The anchor is the lowest key that the transaction writes, and `ledger` lies above the lost range."""
     world = with_lonely_range()
     world.sql("CREATE TABLE ledger (k int PRIMARY KEY)", "CREATE TABLE other (k int PRIMARY KEY)")
@@ -186,7 +188,7 @@ def test_table_is_marked_if_a_commit_in_it_can_no_longer_be_completed(monkeypatc
     world.sql("ALTER TABLE ledger ACCEPT DATA LOSS", "INSERT INTO ledger VALUES (1)")
 
 
-def test_restore_in_progress_is_canceled():
+def test_recovery_from_a_lost_range_cancels_an_unfinished_restore_job():
     world = with_lonely_range()
     world.sql("CREATE DATABASE other")
     ((job,),) = world.sql("RESTORE TABLE whole FROM LATEST IN 'b' WITH into_db = 'other', detached")
@@ -195,7 +197,7 @@ def test_restore_in_progress_is_canceled():
     assert status == "canceled"
 
 
-def test_range_with_system_data_is_not_given_up():
+def test_recovery_refuses_to_recreate_a_lost_range_that_held_system_data():
     world = PlaceWorld(spare=1, rebalance=False)
     world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 1")
     world.finish(world.hosts[0].incarnation.spawn(world.node(1).sql.split(SYSTEM)))

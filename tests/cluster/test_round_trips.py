@@ -1,4 +1,7 @@
-"""A statement by key makes one round of requests or none, and locks no more than it would key by key (rule K12)."""
+"""Tests of how many round trips a statement needs when it finds its rows by primary key (rule K12).
+
+Such a statement sends its requests together, but must keep no more locks than if it had sent them one by one.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def sqlstate_of(world, session, *statements):
 
 @pytest.fixture
 def count_rounds(monkeypatch):
-    """Return a function that runs a coroutine, and counts the requests for rows that node 2 sends one after another."""
+    """Return a function that runs a coroutine and counts node 2's round trips. Overlapping requests count as one."""
     send = Sender.send
     in_flight = []
     rounds = []
@@ -67,7 +70,7 @@ def count_rounds(monkeypatch):
 
 
 @both_levels
-def test_statement_by_key_makes_one_round_or_none(begin, count_rounds):
+def test_statement_on_a_primary_key_needs_at_most_one_round_trip(begin, count_rounds):
     world, session, _ = shop()
     world.execute(session, begin)
     expected = {
@@ -90,7 +93,7 @@ def test_statement_by_key_makes_one_round_or_none(begin, count_rounds):
 
 
 @both_levels
-def test_pipeline_makes_one_round(begin, count_rounds):
+def test_pipeline_of_statements_on_primary_keys_needs_one_round_trip(begin, count_rounds):
     world, session, _ = shop()
     world.execute(session, begin)
     keys = [(key,) for key in range(1, 21)]
@@ -130,7 +133,7 @@ def test_read_committed_rechecks_a_row_for_which_it_has_waited(condition, rows):
 
 
 @both_levels
-def test_K12_waiting_insert_does_not_keep_the_parents_that_it_has_prefetched(begin):
+def test_K12_blocked_insert_releases_its_prefetched_locks_on_foreign_key_parent_rows(begin):
     world, first, second = shop()
     world.execute(first, begin, "INSERT INTO children VALUES (1, 1, NULL, NULL)")
     world.execute(second, begin)
@@ -142,7 +145,7 @@ def test_K12_waiting_insert_does_not_keep_the_parents_that_it_has_prefetched(beg
 
 
 @both_levels
-def test_B7_waiting_pipeline_holds_only_the_rows_before_the_one_that_it_waits_for(begin):
+def test_B7_blocked_pipeline_keeps_no_new_locks_on_rows_after_the_blocked_row(begin):
     world, first, second = shop()
     world.execute(first, begin, "UPDATE parents SET v = 1 WHERE k = 2")
     world.execute(second, begin, "SELECT FROM parents WHERE k = 16 FOR SHARE")
@@ -168,7 +171,7 @@ def test_B7_waiting_pipeline_holds_only_the_rows_before_the_one_that_it_waits_fo
         "UPDATE children SET a = $1 WHERE k = $1",
     ],
 )
-def test_B7_pipeline_waits_for_a_locked_parent_without_holding_its_later_rows(begin, sql):
+def test_B7_pipeline_blocked_on_a_foreign_key_parent_row_does_not_lock_its_later_rows(begin, sql):
     world, first, second = shop()
     world.execute(
         first, "INSERT INTO children VALUES (1), (2)", begin, "SELECT FROM parents WHERE k = 1 FOR UPDATE"
@@ -181,7 +184,7 @@ def test_B7_pipeline_waits_for_a_locked_parent_without_holding_its_later_rows(be
     assert world.execute(second, "COMMIT", "SELECT sum(a) FROM children") == [(3,)]
 
 
-def test_rollback_to_a_savepoint_forgets_the_values_and_parents_that_it_unlocks():
+def test_rollback_to_a_savepoint_discards_cached_rows_and_foreign_key_checks_whose_locks_it_releases():
     world, first, second = shop()
     insert = "INSERT INTO children VALUES (1, 1, 5, NULL)"
     world.execute(
@@ -193,7 +196,7 @@ def test_rollback_to_a_savepoint_forgets_the_values_and_parents_that_it_unlocks(
 
 
 @both_levels
-def test_parent_that_the_transaction_has_deleted_is_missing_although_it_was_found_before(begin):
+def test_foreign_key_check_fails_if_the_transaction_deleted_a_parent_row_that_it_checked_earlier(begin):
     world, session, _ = shop()
     insert = "INSERT INTO children VALUES (1, 1, 5, NULL)"
     world.execute(session, begin, insert, "DELETE FROM children", "DELETE FROM parents WHERE k = 5")
@@ -201,7 +204,7 @@ def test_parent_that_the_transaction_has_deleted_is_missing_although_it_was_foun
 
 
 @both_levels
-def test_transaction_cannot_commit_on_a_remembered_parent_whose_lock_was_lost(begin):
+def test_commit_fails_if_a_cached_foreign_key_check_relied_on_a_lock_that_was_lost(begin):
     world, first, second = shop()
     world.execute(first, begin, "SELECT FROM parents WHERE k = 5 FOR UPDATE")
     world.restart(1)

@@ -92,7 +92,7 @@ def test_batched_statements_share_one_raft_log_entry_and_see_earlier_writes(clie
     ]
 
 
-def test_x10_batch_writes_each_published_row_once_and_keeps_the_order_of_arrival(clients):
+def test_x10_statements_that_write_the_same_published_row_run_in_separate_batches_in_arrival_order(clients):
     delete = "DELETE FROM t WHERE k = {} RETURNING v"
     clients.warm(
         "CREATE PUBLICATION p FOR TABLE t", ADD.format(0), INSERT.format(3, "c", 0, 1), delete.format(0)
@@ -254,7 +254,7 @@ def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock
     assert len({member.age for member in members} - {None}) == 5
 
 
-def test_batches_create_no_reference_cycles(clients):
+def test_statement_batches_create_no_python_reference_cycles(clients):
     def count_members():
         return sum(type(one) is Member for one in gc.get_objects())
 

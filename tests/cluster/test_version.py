@@ -158,7 +158,7 @@ def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeyp
         world.at(2, "INSERT INTO t (v) VALUES ('two')")
 
 
-def test_stores_are_converted_only_after_the_version_rises_and_continue_after_a_restart() -> None:
+def test_storage_migration_starts_after_the_cluster_version_rises_and_resumes_after_a_restart() -> None:
     world = releases(Since.LIVE_ROWS - 1, BINARY_VERSION, BINARY_VERSION)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
     world.at(1, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 2000) g")

@@ -1,4 +1,4 @@
-"""Lock waits explain themselves, by a notice to the waiting client and in `txndb_internal.contention`."""
+"""Lock waits are reported in a notice to the waiting client, and in the table `txndb_internal.contention`."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transac
         assert not notices
 
 
-def test_notice_names_the_end_of_a_chain_of_waits_once_that_is_idle() -> None:
+def test_lock_wait_notice_names_the_transaction_at_the_head_of_the_wait_chain_once_it_is_idle() -> None:
     world = leased(tables=("t", "u"))
     holder = world.connect(1)
     middle, suppressed = listening(world, 2)
@@ -86,7 +86,7 @@ def test_notice_names_the_end_of_a_chain_of_waits_once_that_is_idle() -> None:
     assert not suppressed
 
 
-def test_table_names_the_statement_that_took_the_lock_and_counts_a_write_after_a_yield() -> None:
+def test_contention_table_names_the_blocking_statement_and_counts_the_readers_later_abort() -> None:
     world = leased()
     reader = world.connect(2)
     world.execute(reader, DELAY, "BEGIN", "SELECT FROM t WHERE k > 5", READ, "SELECT FROM t WHERE k = 2")
@@ -99,7 +99,7 @@ def test_table_names_the_statement_that_took_the_lock_and_counts_a_write_after_a
     assert world.at(1, PAIRS) == [("t", WRITE_TEXT, READ_TEXT, 1, 1)]
 
 
-def test_table_names_an_insert_that_has_locked_its_parent_row() -> None:
+def test_contention_table_names_an_insert_that_locked_a_foreign_key_parent_row() -> None:
     world = leased()
     world.at(
         1, "CREATE TABLE child (k INT PRIMARY KEY REFERENCES t)", "BEGIN", "INSERT INTO child VALUES (1)"
@@ -109,7 +109,7 @@ def test_table_names_an_insert_that_has_locked_its_parent_row() -> None:
     assert world.at(3, PAIRS) == [("t", "DELETE FROM t", "INSERT INTO child VALUES ($1)", 1, 0)]
 
 
-def test_table_counts_the_victim_of_a_deadlock_at_both_isolation_levels() -> None:
+def test_contention_table_counts_deadlock_victims_at_both_isolation_levels() -> None:
     world = leased(tables=("t", "u"))
     first = world.connect(2)
     second = world.connect(3)
@@ -132,7 +132,7 @@ def test_table_counts_the_victim_of_a_deadlock_at_both_isolation_levels() -> Non
     ]
 
 
-def test_table_shows_a_role_only_the_statements_that_it_may_watch() -> None:
+def test_contention_table_hides_the_statements_of_other_roles_from_an_unprivileged_role() -> None:
     world = leased()
     world.at(1, "CREATE ROLE ann", "CREATE ROLE bob", "GRANT ALL ON t TO ann")
     world.at(2, DELAY, "BEGIN", READ)
@@ -146,7 +146,7 @@ def test_table_shows_a_role_only_the_statements_that_it_may_watch() -> None:
         world.at(1, "SET ROLE ann", "TABLE txndb_internal.nodes")
 
 
-def test_log_is_bounded_in_size_and_age_and_is_local_in_an_old_cluster(
+def test_contention_table_is_limited_in_size_and_age_and_is_per_node_at_an_old_cluster_version(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = LeaseWorld(binary_version=Since.CONTENTION - 1)

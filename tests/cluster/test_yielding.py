@@ -1,4 +1,7 @@
-"""A transaction that has only read gives up its locks and continues as a snapshot (rule K10)."""
+"""A transaction that has only read can "yield" its locks to a writer that it blocks (rule K10).
+
+It releases the locks and continues to read from a snapshot, instead of being aborted.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def _disposed() -> Iterator[None]:
 
 
 def two_tables(version: int = BINARY_VERSION) -> LeaseWorld:
-    """Return a cluster with the tables a and b, whose one row each lies in a different range of node 1."""
+    """Return a cluster with the single-row tables `a` and `b`, in separate ranges whose leaseholder is node 1."""
     world = LeaseWorld(binary_version=version)
     for table in "ab":
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 0)")
@@ -47,7 +50,7 @@ def seconds_for(world: LeaseWorld, connection: SimConnection, *statements: str) 
     return (world.loop.now_us - start_us) / 1e6
 
 
-def test_reader_continues_at_its_snapshot_instead_of_being_wounded() -> None:
+def test_reader_that_blocks_a_writer_continues_at_a_snapshot_instead_of_being_wounded() -> None:
     world = two_tables()
     for value, node in enumerate((1, 2)):
         writer = session(world, 3, "BEGIN")
@@ -57,7 +60,7 @@ def test_reader_continues_at_its_snapshot_instead_of_being_wounded() -> None:
         world.execute(reader, "COMMIT")
 
 
-def test_deadlocked_reader_repeats_its_waiting_request_at_the_snapshot() -> None:
+def test_deadlocked_reader_releases_its_locks_and_retries_its_blocked_read_at_a_snapshot() -> None:
     world = two_tables()
     for value, query in enumerate((READ_B, "SELECT sum(v) FROM b")):
         writer = session(world, 3, "BEGIN", WRITE_B)
@@ -78,7 +81,7 @@ def test_oldest_reader_keeps_its_locks_by_default() -> None:
 
 
 @pytest.mark.parametrize(("version", "setting"), [(Since.READERS_YIELD - 1, 100), (BINARY_VERSION, -1)])
-def test_reader_is_wounded_in_an_old_cluster_or_if_yielding_is_switched_off(
+def test_reader_is_wounded_at_an_old_cluster_version_or_if_yielding_locks_is_disabled(
     version: int, setting: int
 ) -> None:
     world = two_tables(version=version)
@@ -89,7 +92,7 @@ def test_reader_is_wounded_in_an_old_cluster_or_if_yielding_is_switched_off(
         world.execute(reader, "COMMIT")
 
 
-def test_delay_starts_at_the_first_obstruction_and_is_four_times_longer_for_each_retry() -> None:
+def test_reader_yield_delay_starts_when_a_writer_is_blocked_and_quadruples_with_each_retry() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY)
     writer = world.connect(3)
@@ -105,7 +108,7 @@ def test_delay_starts_at_the_first_obstruction_and_is_four_times_longer_for_each
     assert seconds_for(world, writer, WRITE_A) < 0.15
 
 
-def test_request_that_skips_the_row_or_gives_up_starts_the_delay() -> None:
+def test_skip_locked_nowait_and_timed_out_requests_start_the_reader_yield_delay() -> None:
     world = two_tables()
     worker = session(world, 3, "SET lock_timeout = '5ms'")
     for option in ("SKIP LOCKED", "NOWAIT", ""):
@@ -132,7 +135,7 @@ KEEP_LOCKS = (
 )
 
 
-def test_transaction_that_has_begun_to_write_or_lock_does_not_yield() -> None:
+def test_transaction_that_has_begun_to_write_or_lock_rows_does_not_yield_its_locks() -> None:
     world = two_tables()
     writer = session(world, 3, "CREATE SEQUENCE numbers", "SET lock_timeout = '150ms'")
     for statement in KEEP_LOCKS:
@@ -142,7 +145,7 @@ def test_transaction_that_has_begun_to_write_or_lock_does_not_yield() -> None:
         world.execute(holder, "COMMIT")
 
 
-def test_transaction_that_has_yielded_can_neither_write_nor_lock() -> None:
+def test_transaction_that_has_yielded_its_locks_can_neither_write_nor_lock() -> None:
     world = two_tables()
     world.at(1, "CREATE SEQUENCE numbers")
     statements = (*KEEP_LOCKS, "SELECT pg_advisory_xact_lock(1)", "SELECT pg_try_advisory_lock(1)")
@@ -153,7 +156,7 @@ def test_transaction_that_has_yielded_can_neither_write_nor_lock() -> None:
             world.execute(reader, statement)
 
 
-def test_reader_that_yields_while_it_waits_for_an_advisory_lock_does_not_get_it() -> None:
+def test_reader_that_yields_its_locks_while_waiting_for_an_advisory_lock_does_not_acquire_it() -> None:
     world = two_tables()
     holder = session(world, 3, "SELECT pg_advisory_lock(1)")
     waiting = world.start(session(world, 2, DELAY, "BEGIN", READ_A).execute("SELECT pg_advisory_lock(1)"))
@@ -163,7 +166,7 @@ def test_reader_that_yields_while_it_waits_for_an_advisory_lock_does_not_get_it(
     assert world.at(1, "SELECT pg_try_advisory_lock(1)") == [(True,)]
 
 
-def test_holder_that_has_written_in_another_range_is_wounded_without_delay() -> None:
+def test_lock_holder_that_has_written_in_another_range_is_wounded_without_delay() -> None:
     world = two_tables()
     writer = session(world, 3, "SET deadlock_timeout = '1ms'", "BEGIN")
     holder = session(world, 2, "BEGIN", READ_A, WRITE_B)
@@ -183,7 +186,7 @@ def test_reader_whose_gateway_does_not_answer_is_wounded() -> None:
         world.execute(reader, READ_B)
 
 
-def test_reader_that_has_lost_a_lock_releases_the_others_and_fails() -> None:
+def test_reader_that_has_lost_a_lock_releases_its_other_locks_and_fails_to_commit() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A)
     world.restart(1)
@@ -194,7 +197,7 @@ def test_reader_that_has_lost_a_lock_releases_the_others_and_fails() -> None:
         world.execute(reader, "COMMIT")
 
 
-def test_idle_reader_that_was_wounded_releases_its_other_locks_after_its_delay() -> None:
+def test_wounded_idle_reader_releases_its_other_locks_after_the_reader_yield_delay() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A, READ_B)
     (attempt,) = world.node(2).transactions.values()
@@ -204,7 +207,7 @@ def test_idle_reader_that_was_wounded_releases_its_other_locks_after_its_delay()
         world.execute(reader, "COMMIT")
 
 
-def test_reader_commits_after_a_yield_although_its_session_empties_a_table_on_commit() -> None:
+def test_reader_that_yielded_its_locks_can_commit_despite_an_on_commit_delete_rows_table() -> None:
     world = two_tables()
     reader = session(
         world, 2, "CREATE TEMP TABLE scratch (k INT) ON COMMIT DELETE ROWS", DELAY, "BEGIN", READ_A
@@ -213,7 +216,7 @@ def test_reader_commits_after_a_yield_although_its_session_empties_a_table_on_co
     assert world.execute(reader, "COMMIT", "INSERT INTO scratch VALUES (1)", "TABLE scratch") == []
 
 
-def test_cursor_and_savepoints_continue_at_the_snapshot() -> None:
+def test_cursors_and_savepoints_keep_working_after_a_reader_yields_its_locks() -> None:
     world = two_tables()
     world.at(1, "INSERT INTO a VALUES (2, 0), (3, 0)", "ALTER TABLE a SPLIT AT VALUES (2), (3)")
     reader = session(
@@ -226,7 +229,9 @@ def test_cursor_and_savepoints_continue_at_the_snapshot() -> None:
     world.execute(reader, "COMMIT")
 
 
-def test_snapshot_keeps_its_catalog_after_later_ddl_and_commits_after_its_lease_has_expired() -> None:
+def test_reader_that_yielded_its_locks_ignores_later_ddl_and_commits_after_its_catalog_lease_expires() -> (
+    None
+):
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A)
     world.at(3, WRITE_A, REWRITE_B, "DROP TABLE a", "CREATE TABLE c ()")
@@ -236,7 +241,7 @@ def test_snapshot_keeps_its_catalog_after_later_ddl_and_commits_after_its_lease_
     world.execute(reader, "COMMIT")
 
 
-def test_reader_yields_to_older_ddl_at_once_and_to_younger_ddl_after_its_delay() -> None:
+def test_reader_yields_its_locks_to_older_ddl_at_once_and_to_younger_ddl_after_a_delay() -> None:
     world = two_tables()
     migration = session(world, 3, "BEGIN")
     reader = session(world, 2, "BEGIN", READ_A)
@@ -248,7 +253,7 @@ def test_reader_yields_to_older_ddl_at_once_and_to_younger_ddl_after_its_delay()
     world.execute(reader, "COMMIT")
 
 
-def test_snapshot_sees_ddl_that_committed_before_its_node_got_the_new_catalog() -> None:
+def test_reader_that_yields_its_locks_sees_committed_ddl_that_its_node_has_not_loaded_yet() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A)
     gateway = world.node(2)
@@ -267,7 +272,7 @@ def test_snapshot_sees_ddl_that_committed_before_its_node_got_the_new_catalog() 
     world.execute(reader, "COMMIT")
 
 
-def test_reader_still_yields_after_a_split_and_a_lease_transfer() -> None:
+def test_reader_yields_its_locks_even_after_a_split_and_a_lease_transfer() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_B)
     world.at(1, "ALTER TABLE b SPLIT AT VALUES (1)")
@@ -277,7 +282,7 @@ def test_reader_still_yields_after_a_split_and_a_lease_transfer() -> None:
     world.execute(reader, "COMMIT")
 
 
-def test_read_after_the_snapshot_was_collected_can_be_retried() -> None:
+def test_reader_that_yielded_its_locks_gets_a_retry_error_once_its_snapshot_is_garbage_collected() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A)
     world.at(3, WRITE_A)

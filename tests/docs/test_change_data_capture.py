@@ -17,7 +17,7 @@ INTERPRETERS = {"sh": ["bash", "-ec"], "python": [sys.executable, "-c"]}
 
 
 @pytest.mark.process
-def test_examples_run_and_print_the_documented_output(postgres_url, tmp_path):
+def test_change_data_capture_examples_run_and_print_the_documented_output(postgres_url, tmp_path):
     with LocalCluster(tmp_path, 1) as cluster, psycopg.connect(postgres_url, autocommit=True) as admin:
         admin.execute("CREATE DATABASE capture")
         urls = {

@@ -79,7 +79,7 @@ class Terminal:
 
 @pytest.mark.process
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial/getting-started.md"])
-def test_examples_run_and_print_the_documented_output(page, tmp_path):
+def test_readme_and_tutorial_examples_run_and_print_the_documented_output(page, tmp_path):
     ports = {port: str(free_port()) for port in ("7432", "7433", "7480", "7532", "7632")}
     text = re.sub("|".join(ports), lambda found: ports[found[0]], (ROOT / page).read_text("utf-8"))
     terminal, output, compared = Terminal(tmp_path, ports), "", 0

@@ -93,7 +93,7 @@ def trace_calls(statements):
 
 
 @pytest.mark.parametrize("title", SECTIONS)
-def test_functions_in_the_documented_steps_run_in_the_documented_order(title):
+def test_statement_calls_the_functions_in_the_order_that_the_docs_describe(title):
     section = SECTIONS[title]
     statements = re.search(r"```sql\n(.*?)```", section, re.DOTALL)[1].splitlines()
     steps = "".join(re.findall(r"^\d+\. .*\n(?:   .*\n)*", section, re.MULTILINE))

@@ -14,14 +14,14 @@ from txndb.ranges.locks import LockTable
 from txndb.ranges.spans import HeldSpans
 
 
-def test_cutting_held_spans_at_a_key_trims_every_span_that_contains_the_key() -> None:
+def test_trimming_span_locks_at_a_key_trims_every_span_that_contains_the_key() -> None:
     held = HeldSpans([(b"a", b"f", SHARED), (b"c", b"h", SHARED)])
     held.cut_below(b"e")
     assert not held.covers(b"d", None, SHARED)
     assert sorted(start for start, _, _ in held) == [start for start, _, _ in held]
 
 
-def test_new_leader_covers_prepared_writes_to_nonconsecutive_keys_with_few_locks() -> None:
+def test_new_leader_needs_one_span_lock_for_prepared_writes_to_many_nonconsecutive_keys() -> None:
     """A new leader must lock the keys of all prepared writes before it serves (rule L1), and must do so quickly.
 
     It therefore uses few locks even for keys that are not consecutive, such as index entries and text keys. If locking

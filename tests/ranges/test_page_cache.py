@@ -100,7 +100,7 @@ def test_decoded_columns_are_dropped_when_they_exceed_the_cache_size() -> None:
     assert not page.decoded.columns and lru.bytes == page.size < 1000
 
 
-def test_commit_of_many_scattered_rows_invalidates_only_their_pages() -> None:
+def test_commit_of_many_scattered_rows_invalidates_only_the_cached_pages_that_contain_them() -> None:
     state, lru = start_range().at.state, PageLru()
     starts = [b"k%03d" % number for number in range(300)]
     for start in starts:
@@ -111,7 +111,9 @@ def test_commit_of_many_scattered_rows_invalidates_only_their_pages() -> None:
     assert state.pages.starts == [start for start in starts if start not in inside]
 
 
-def test_scan_beside_writers_caches_the_pages_that_have_not_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scan_during_concurrent_writes_caches_only_the_unchanged_pages(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("txndb.ranges.reading.PAGE_ROWS_MAX", 2)
     script = start_range()
     reader = script.at.leaseholder._reader

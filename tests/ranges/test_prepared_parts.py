@@ -42,5 +42,5 @@ def steps_of_first_resolve(parts: int) -> int:
     return steps_of(lambda: do(resolve))
 
 
-def test_cost_of_resolving_one_part_does_not_grow_with_the_number_of_parts() -> None:
+def test_cost_of_resolving_one_part_of_a_large_commit_does_not_grow_with_the_number_of_parts() -> None:
     assert steps_of_first_resolve(40) < 1.5 * steps_of_first_resolve(2)

@@ -33,7 +33,7 @@ def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mod
 
 
 @given(st.lists(span, max_size=8), point | span, items)
-def test_held_spans_queries_match_a_linear_search(
+def test_span_lock_lookups_match_a_linear_search(
     held: list[tuple[bytes, bytes, int]], item: Item, wanted: list[Item]
 ) -> None:
     spans = HeldSpans(held)

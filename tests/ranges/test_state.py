@@ -86,7 +86,7 @@ def has_fresh_range_id(command: Command, seen_ids: list[int]) -> bool:
 
 
 def image(engine: VersionedEngine) -> list[tuple[bytes, bytes]]:
-    """Return all pairs as they are stored."""
+    """Return all key-value pairs of the underlying physical engine."""
     return list(engine.physical.iterate(b"", b"\xff"))
 
 
@@ -472,7 +472,7 @@ def test_restarted_and_running_replicas_store_identical_prepare_records_after_a_
 
 
 @pytest.mark.parametrize(("mergeable", "sequence"), [(True, 2), (False, 4001)])
-def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequence: int) -> None:
+def test_repeated_range_splits_do_not_exhaust_replica_ids(mergeable: bool, sequence: int) -> None:
     """Each range numbers its replicas from a limited counter, which repeated splits must not use up.
 
     A split with the `mergeable` flag restarts the counter in the new right-hand range. Without the flag, the new range

@@ -51,7 +51,9 @@ def apply(connection, line):
 
 
 @pytest.mark.parametrize("constraints", CONSTRAINTS)
-def test_random_transactions_can_be_applied_row_by_row(constraints, seed=1):
+def test_decoded_changes_of_random_transactions_apply_row_by_row_without_violating_constraints(
+    constraints, seed=1
+):
     draw = random.Random(seed)
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         for kind, name in (("", "t"), ("UNLOGGED", "copy")):
@@ -71,7 +73,7 @@ def test_random_transactions_can_be_applied_row_by_row(constraints, seed=1):
             )
 
 
-def test_long_chain_of_unique_values_spills_and_splits_no_update():
+def test_decoding_orders_a_long_chain_of_unique_value_updates_on_disk_and_keeps_each_as_one_update():
     world = LeaseWorld(memory_share_bytes=20_000)
     world.at(
         1,
@@ -84,7 +86,7 @@ def test_long_chain_of_unique_values_spills_and_splits_no_update():
     assert world.node(2).memory.spills
 
 
-def test_small_pages_and_windows_give_the_same_changes(monkeypatch):
+def test_decoded_changes_do_not_depend_on_page_and_buffer_sizes(monkeypatch):
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "ALTER TABLE t SPLIT AT VALUES (3)", CREATE_SLOT)
     for k in range(6):

@@ -1,4 +1,4 @@
-"""Both output plugins produce what PostgreSQL's do, apart from oids, positions and times."""
+"""Both logical decoding plugins produce the same output as PostgreSQL's, apart from oids, LSNs and timestamps."""
 
 from contextlib import closing
 
@@ -76,7 +76,7 @@ CALLS = (
 
 
 def with_descriptions(messages):
-    """Replace each oid by the latest description of its type or relation, and drop positions and times."""
+    """Replace each oid by the latest description of its type or relation, and drop LSNs and timestamps."""
     types = {}
     relations = {}
     for message in messages:
@@ -131,6 +131,6 @@ def empty_postgres(postgres_url):
         admin.execute("DROP DATABASE plugins")
 
 
-def test_plugins_and_slot_functions_agree_with_postgresql(empty_postgres):
+def test_output_plugins_and_slot_functions_match_postgresql(empty_postgres):
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         assert list(transcript(connection)) == list(transcript(empty_postgres))

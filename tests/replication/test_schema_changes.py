@@ -18,7 +18,7 @@ RESET_IDENTITY = "ALTER TABLE t REPLICA IDENTITY DEFAULT"
 
 
 def sent(schema, *transactions, row_filter="true", publications="p"):
-    """Return each change as the key by which a subscriber finds the row, and the new values."""
+    """Run the transactions, and return each published row change as a pair (replica identity values, new values)."""
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         for statement in (
             schema,
@@ -43,7 +43,7 @@ def sent(schema, *transactions, row_filter="true", publications="p"):
     return changes
 
 
-def test_rows_from_before_a_rewrite_keep_their_dropped_types():
+def test_rows_are_decoded_with_their_original_type_after_a_table_rewrite_drops_the_type():
     schema = """CREATE SCHEMA old; CREATE TYPE old.mood AS ENUM ('sad', 'glad');
         CREATE TYPE old.pair AS (n int, moods old.mood[]); CREATE TABLE t (p old.pair)"""
     change = "INSERT INTO t VALUES ('(1,{glad})'); ALTER TABLE t ALTER p TYPE text; DROP SCHEMA old CASCADE"
@@ -52,11 +52,13 @@ def test_rows_from_before_a_rewrite_keep_their_dropped_types():
 
 @pytest.mark.parametrize("schema", [KEYLESS, PARTITIONED], ids=["plain", "partitioned"])
 @pytest.mark.parametrize("then", ["", "ALTER TABLE t ADD PRIMARY KEY (k);"])
-def test_deletion_under_a_temporary_replica_identity_names_the_whole_row(schema, then):
+def test_delete_sends_the_whole_old_row_if_the_replica_identity_is_reset_in_the_same_transaction(
+    schema, then
+):
     assert sent(schema, f"{DEDUPLICATE}; {then} {RESET_IDENTITY}") == [({"k": "1", "v": "2"}, [])]
 
 
-def test_new_identity_index_is_used_only_from_the_next_transaction_on():
+def test_new_replica_identity_index_is_used_only_from_the_next_transaction_on():
     change = """UPDATE t SET k = 2 WHERE v = 2; ALTER TABLE t ALTER k SET NOT NULL, ADD UNIQUE (k);
         ALTER TABLE t REPLICA IDENTITY USING INDEX t_k_key"""
     assert sent(KEYED, change, "DELETE FROM t WHERE v = 2") == [
@@ -66,31 +68,31 @@ def test_new_identity_index_is_used_only_from_the_next_transaction_on():
 
 
 @pytest.mark.parametrize("key", ["g", "k, g"])
-def test_key_with_a_generated_column_is_replaced_by_the_whole_row(key):
+def test_delete_sends_the_whole_old_row_if_the_primary_key_has_a_generated_column(key):
     schema = (
         f"CREATE TABLE t (k int, v int, g int GENERATED ALWAYS AS (-v) STORED, PRIMARY KEY ({key})); {ROWS}"
     )
     assert sent(schema, "DELETE FROM t WHERE v = 2") == [({"k": "1", "v": "2"}, [])]
 
 
-def test_column_of_a_partition_that_is_renamed_after_a_rewrite_is_filtered_and_sent():
+def test_row_filter_on_a_partition_works_after_a_table_rewrite_and_a_column_rename():
     change = "UPDATE t SET v = v; ALTER TABLE t ADD n serial; ALTER TABLE t RENAME v TO w"
     assert sent(PARTITIONED, change, row_filter="v > 1") == [({"k": "1", "v": "2"}, ["1", "2"])]
 
 
-def test_row_filter_applies_to_rows_from_before_its_column_was_widened():
+def test_row_filter_applies_to_rows_written_before_its_column_changed_type():
     change = """DELETE FROM t; ALTER PUBLICATION p DROP TABLE t; ALTER TABLE t ALTER v TYPE numeric;
         ALTER PUBLICATION p ADD TABLE t WHERE (v > 1)"""
     assert sent(KEYED, change, row_filter="v > 1") == [({"v": "2"}, [])]
 
 
-def test_column_lists_may_differ_while_their_table_is_not_written():
+def test_publications_may_have_different_column_lists_while_the_table_is_not_written():
     steps = [f"ALTER PUBLICATION {name} SET TABLE t (v)" for name in "pq"]
     schema = f"{KEYED}; CREATE PUBLICATION q FOR TABLE t"
     assert sent(schema, *steps, "INSERT INTO t VALUES (3, 3)", publications="p, q") == [({"v": "3"}, ["3"])]
 
 
-def test_temporary_tables_do_not_make_a_stream_list_all_tables_again(monkeypatch):
+def test_temporary_table_ddl_does_not_make_the_replication_stream_reload_its_table_list(monkeypatch):
     calls = []
     tables = PgOutput.tables
     monkeypatch.setattr(PgOutput, "tables", lambda *arguments: calls.append(1) or tables(*arguments))

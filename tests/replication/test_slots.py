@@ -1,4 +1,4 @@
-"""A slot keeps the history that it needs, and fails instead of skipping changes (rules X15 to X18)."""
+"""A replication slot keeps the MVCC history that it needs, and fails rather than skip changes (rules X15 to X18)."""
 
 import pytest
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ def world(monkeypatch):
     return made
 
 
-def test_changes_outlast_garbage_collection_and_restarts(world):
+def test_unread_slot_changes_survive_garbage_collection_and_restarts(world):
     world.at(1, "DELETE FROM t", "DROP TABLE t")
     world.wait(15)
     for number in (1, 2, 3):
@@ -34,7 +34,7 @@ def test_changes_outlast_garbage_collection_and_restarts(world):
     assert changes(world) == ["BEGIN", "t: INSERT: k:1", "COMMIT", "BEGIN", "t: DELETE: k:1", "COMMIT"]
 
 
-def test_slot_whose_versions_were_collected_fails(world, monkeypatch):
+def test_reading_a_slot_fails_if_its_mvcc_versions_were_garbage_collected(world, monkeypatch):
     async def no_protections(self):
         return []
 
@@ -43,7 +43,7 @@ def test_slot_whose_versions_were_collected_fails(world, monkeypatch):
     assert error_of(world, PEEK).code == "55000"
 
 
-def test_slot_without_a_reader_is_announced_and_then_invalidated(world):
+def test_unread_slot_is_reported_as_at_risk_and_later_invalidated(world):
     node = world.node(3)
     node.limits = replace(node.limits, idle_slot_us=4_000_000)
     world.wait(5)
@@ -71,7 +71,7 @@ def test_temporary_slot_of_a_dead_node_is_dropped(world):
 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
-def test_changes_are_consumed_only_if_the_transaction_commits(world, level):
+def test_slot_changes_are_consumed_only_if_the_reading_transaction_commits(world, level):
     get = PEEK.replace("peek", "get")
     session = world.connect(2)
     for end in ("ROLLBACK", "COMMIT"):
@@ -88,11 +88,11 @@ def test_slot_belongs_to_its_database_and_is_dropped_with_it(world):
     assert world.at(1, "DROP DATABASE other", STATUS) == []
 
 
-def test_slots_need_the_cluster_version():
+def test_replication_slots_are_rejected_before_the_cluster_upgrade():
     assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
 
 
-def test_merge_with_a_collected_range_of_another_database_does_not_invalidate_a_slot():
+def test_slot_stays_valid_when_its_range_merges_with_a_garbage_collected_range_of_another_database():
     world = PlaceWorld(range_merge_after=1_000_000)
     world.at(
         1, "CREATE TABLE own (k int)", "CREATE DATABASE other", CREATE_SLOT, "INSERT INTO own VALUES (1)"
@@ -106,7 +106,7 @@ def test_merge_with_a_collected_range_of_another_database_does_not_invalidate_a_
     assert world.at(1, PEEK) == [(3,)]
 
 
-def test_call_with_a_limit_reads_little_of_a_long_backlog(world, monkeypatch):
+def test_peeking_at_a_slot_with_a_limit_reads_only_the_start_of_a_long_backlog(world, monkeypatch):
     session = world.connect(1)
     for batch in range(1, 41):
         world.execute(session, f"INSERT INTO t SELECT {1000 * batch} + generate_series(1, 500)")

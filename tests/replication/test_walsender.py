@@ -1,4 +1,4 @@
-"""Replication connections: their commands, positions, takeovers and malformed messages."""
+"""Tests of replication connections: commands, confirmed LSNs, slot takeover and malformed messages."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def keys(messages):
     return [int(line.rpartition(b":")[2]) for _, line in messages if line.startswith(b"table")]
 
 
-def test_start_inside_a_transaction_resends_it_identically_on_another_node(world):
+def test_stream_started_in_mid_transaction_resends_the_whole_transaction_even_on_another_node(world):
     world.at(1, "INSERT INTO t VALUES (0)", "INSERT INTO t VALUES (1), (11), (21)")
     consumer = Consumer(world, 2).start()
     second = consumer.read_to(now(world))[3:]
@@ -37,7 +37,7 @@ def test_start_inside_a_transaction_resends_it_identically_on_another_node(world
     assert Consumer(world, 3).start(format_lsn(end - 5)).read_to(now(world)) == second
 
 
-def test_position_that_is_confirmed_just_before_a_disconnect_is_kept(world):
+def test_lsn_confirmed_just_before_a_disconnect_is_kept(world):
     world.at(1, "INSERT INTO t VALUES (1)")
     consumer = Consumer(world, 2).start()
     consumer.read_to(now(world))
@@ -46,7 +46,7 @@ def test_position_that_is_confirmed_just_before_a_disconnect_is_kept(world):
     assert changes(world, node=3) == []
 
 
-def test_position_in_the_future_confirms_only_the_past(world):
+def test_confirming_a_future_lsn_does_not_skip_later_changes(world):
     consumer = Consumer(world, 2).start()
     consumer.confirm(2**63)
     world.at(1, "INSERT INTO t VALUES (1)")
@@ -56,7 +56,7 @@ def test_position_in_the_future_confirms_only_the_past(world):
     assert changes(world) == ["BEGIN", "t: INSERT: k:1", "COMMIT"]
 
 
-def test_reader_on_a_frozen_node_is_replaced_and_can_confirm_nothing(world):
+def test_consumer_on_a_paused_node_loses_its_slot_to_a_new_consumer_and_cannot_confirm_an_lsn(world):
     first = Consumer(world, 3).start()
     assert error_of(world, "SELECT pg_drop_replication_slot('s')").code == "55006"
     world.pause(3)
@@ -70,7 +70,7 @@ def test_reader_on_a_frozen_node_is_replaced_and_can_confirm_nothing(world):
     assert "t: INSERT: k:1" in changes(world)
 
 
-def test_node_that_is_cut_off_ends_its_stream_so_that_the_consumer_can_move(world):
+def test_isolated_node_ends_its_replication_stream_with_an_error(world):
     consumer = Consumer(world, 3, wal_sender_timeout="0").start()
     world.isolate(3)
     world.wait(30)
@@ -79,7 +79,9 @@ def test_node_that_is_cut_off_ends_its_stream_so_that_the_consumer_can_move(worl
         consumer.read_to(now(world))
 
 
-def test_failover_and_splits_need_no_scan(world, monkeypatch):
+def test_replication_stream_continues_after_a_failover_and_a_split_without_scanning_the_table(
+    world, monkeypatch
+):
     consumer = Consumer(world, 2).start()
     monkeypatch.delattr(ChangePage, "_scan")
     world.at(1, "INSERT INTO t VALUES (1), (6)", "ALTER TABLE t SPLIT AT VALUES (5)")
@@ -88,7 +90,7 @@ def test_failover_and_splits_need_no_scan(world, monkeypatch):
     assert keys(consumer.read_to(now(world))) == [1, 6, 7, 21]
 
 
-def test_stream_lets_idle_ranges_stay_quiescent(world):
+def test_replication_stream_does_not_wake_quiesced_ranges(world):
     consumer = Consumer(world, 2).start()
     world.wait(12)
     replicas = [replica for replica in world.node(1).store.leaders() if replica.range_id > 1]
@@ -99,8 +101,8 @@ def test_stream_lets_idle_ranges_stay_quiescent(world):
     assert keys(consumer.read_to(now(world))) == [11]
 
 
-def test_quiescent_leader_that_has_been_replaced_reports_no_idle_range(world):
-    """A leader that is cut off does not notice, because a quiescent range sends no heartbeats (rule X4)."""
+def test_deposed_leader_of_a_quiesced_range_does_not_report_the_range_as_unchanged(world):
+    """An isolated leader does not notice that it was deposed, because a quiesced range has no heartbeats (rule X4)."""
     world.wait(12)
     node = world.node(1)
     idle_ranges = IdleRanges(node)
@@ -128,7 +130,7 @@ def test_slot_snapshot_has_exactly_the_rows_that_the_stream_lacks(world):
     assert world.at(3, "TABLE pg_replication_slots") == []
 
 
-def test_lag_and_its_cause_are_reported_on_every_node(world):
+def test_slot_lag_and_its_cause_are_visible_from_another_node(world):
     report = "SELECT lag_seconds > 2, held_back_by FROM txndb_internal.replication_slots"
     assert world.at(3, report) == [(False, "no consumer is connected")]
     consumer = Consumer(world, 2).start()
@@ -157,13 +159,13 @@ def test_malformed_messages_end_the_connection_and_free_the_slot(world):
             consumer.until(b"Z")
 
 
-def test_silent_consumer_is_disconnected_by_its_own_timeout_only(world):
+def test_silent_consumer_is_disconnected_by_wal_sender_timeout_and_not_by_statement_timeout(world):
     consumer = Consumer(world, 2, wal_sender_timeout="3s", statement_timeout="1s").start()
     with pytest.raises(ServerError, match="FATAL 08006"):
         consumer.until(b"Z")
 
 
-def test_invalid_commands_fail_and_leave_the_connection_usable(world):
+def test_invalid_replication_commands_fail_and_leave_the_connection_usable(world):
     consumer = Consumer(world, 2)
     consumer.query("CREATE_REPLICATION_SLOT p LOGICAL pgoutput (SNAPSHOT 'nothing');")
     start = "START_REPLICATION SLOT p LOGICAL 0/0"
@@ -189,7 +191,7 @@ def test_invalid_commands_fail_and_leave_the_connection_usable(world):
     assert consumer.query("SELECT bool_or(active) FROM pg_replication_slots") == ["f"]
 
 
-def test_slots_need_the_replication_attribute(world):
+def test_using_a_slot_requires_the_replication_role_attribute(world):
     world.at(1, "CREATE USER reader")
     assert (
         error_of(world, "SET ROLE reader", "SELECT pg_logical_slot_peek_changes('s', NULL, NULL)").code

@@ -92,7 +92,9 @@ def test_each_benchmark_workload_runs_without_an_error(workload: str, urls: list
 
 
 @pytest.mark.process
-def test_tpcc_stays_consistent_at_read_committed_and_its_checks_notice_damage(urls: list[str]) -> None:
+def test_tpcc_stays_consistent_at_read_committed_and_its_checks_detect_corrupted_tables(
+    urls: list[str],
+) -> None:
     assert run_bench("tpcc", urls, 4, 0.5, 100, warehouses=2, isolation="read committed").errors == 0
     damages = {
         "UPDATE bench_warehouse SET w_ytd = 0": [1, 8],

@@ -72,13 +72,13 @@ def synchronized_chronyd(directory, *, offset_s=0.0):
 
 
 @needs_chronyd
-def test_error_covers_the_offset_that_chronyd_has_not_corrected(tmp_path):
+def test_clock_error_includes_the_offset_that_chronyd_has_not_corrected(tmp_path):
     with synchronized_chronyd(tmp_path, offset_s=0.03) as (_, address, _):
         assert 29_000 < Chronyd(address).error_us() < 45_000
 
 
 @needs_chronyd
-def test_reports_in_local_mode_or_without_a_source_are_ignored(tmp_path):
+def test_chronyd_reports_are_ignored_in_local_mode_or_without_a_time_source(tmp_path):
     with (
         synchronized_chronyd(tmp_path) as (_, address, local),
         chronyd(tmp_path, "port 0") as (_, unsynchronized),
@@ -89,7 +89,9 @@ def test_reports_in_local_mode_or_without_a_source_are_ignored(tmp_path):
 
 
 @needs_chronyd
-def test_source_falls_back_to_the_kernel_after_a_step_and_when_reports_are_old(tmp_path, monkeypatch):
+def test_clock_error_comes_from_the_kernel_after_a_clock_step_or_when_chronyd_reports_are_stale(
+    tmp_path, monkeypatch
+):
     with synchronized_chronyd(tmp_path) as (process, (host, port), _):
         source = make_time_source(f"auto,chronyd={host}:{port}")
         assert source.error_source() is ErrorSource.SHARED
@@ -108,7 +110,7 @@ def test_source_falls_back_to_the_kernel_after_a_step_and_when_reports_are_old(t
 
 
 @needs_chronyd
-def test_node_with_chronyd_waits_for_its_own_error_under_a_large_bound(tmp_path):
+def test_commit_wait_uses_the_error_measured_by_chronyd_instead_of_a_large_clock_error_bound(tmp_path):
     with ExitStack() as stack:
         _, (host, port), _ = stack.enter_context(synchronized_chronyd(tmp_path))
         for clock in ("fixed:500000", f"auto,chronyd={host}:{port}"):
@@ -134,14 +136,14 @@ def test_node_with_chronyd_waits_for_its_own_error_under_a_large_bound(tmp_path)
         assert metric("txndb_commit_wait_seconds_total") - before_s < 0.5  # the bound would make it 5 s
 
 
-def test_hardware_reference_clock_and_time_since_the_measurement_add_to_the_error(monkeypatch):
+def test_clock_error_includes_the_reference_clocks_error_and_drift_since_the_last_measurement(monkeypatch):
     hundred_seconds_ago_us = chrony.time.time_ns() // 1000 - 100_000_000
     report = chrony.Report(error_us=10.0, reference_us=hundred_seconds_ago_us, is_reference_clock=True)
     monkeypatch.setattr(chrony, "request_report", lambda address: report)
     assert 5_310 <= Chronyd((HOST, free_udp_port()), reference_error_us=300).error_us() < 5_600
 
 
-def test_truncated_and_foreign_packets_are_ignored():
+def test_truncated_chronyd_replies_and_replies_to_other_requests_are_ignored():
     reply = struct.pack("!BB2xHHH6xI8x", 6, 2, 33, 5, 0, 7).ljust(104, b"\0")
     assert decode_report(reply, sequence=7) is not None
     assert decode_report(reply, sequence=8) is None

@@ -1,4 +1,7 @@
-"""The executions of a pipeline have the same results and the same first error, also if they run as a set (rule B7)."""
+"""Pipelined executions of one prepared statement can run in bulk, as an "execution set" (rule B7).
+
+They must give the same results and the same first error as when they run one at a time.
+"""
 
 from __future__ import annotations
 
@@ -85,20 +88,20 @@ def outcomes(replies):
     ]
 
 
-def test_sets_give_the_same_responses_as_single_executions(monkeypatch):
+def test_pipeline_gives_the_same_responses_whether_executed_in_bulk_or_one_statement_at_a_time(monkeypatch):
     as_sets = embedded_transcript()
     monkeypatch.setattr(Session, "can_run_as_set", lambda self, name: False)
     assert as_sets == embedded_transcript()
 
 
-def test_pipelines_have_the_outcomes_that_they_have_in_postgresql(postgres_url):
+def test_pipelines_give_the_same_rows_and_errors_as_postgresql(postgres_url):
     address = urlsplit(postgres_url)
     connection = socket.create_connection((address.hostname, address.port))
     expected = transcript(connection, address.username, address.path[1:])
     assert list(map(outcomes, embedded_transcript())) == list(map(outcomes, expected))
 
 
-def test_set_that_is_undone_leaves_no_gap_in_a_sequence():
+def test_bulk_execution_that_falls_back_to_single_statements_leaves_no_gap_in_a_sequence():
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         connection.execute("CREATE TABLE notes (k serial PRIMARY KEY, body text)")
         # The rows are too large to be held together.
@@ -107,7 +110,7 @@ def test_set_that_is_undone_leaves_no_gap_in_a_sequence():
         assert connection.execute("SELECT count(*), max(k) FROM notes").fetchall() == [(9, 9)]
 
 
-def test_upserts_draw_from_a_sequence_in_order():
+def test_pipelined_upserts_take_sequence_values_in_statement_order():
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         connection.execute("CREATE TABLE t (k int PRIMARY KEY, v serial)")
         upsert = "INSERT INTO t VALUES (%s) ON CONFLICT (k) DO UPDATE SET v = DEFAULT"

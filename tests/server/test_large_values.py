@@ -1,4 +1,4 @@
-"""Large values obey timeouts and the memory budget, and large results of cursors and functions spill."""
+"""Operations on large values obey timeouts and the memory budget. Large cursor and function results spill to disk."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -42,7 +42,9 @@ def _sqlstate(conn: txndb.Connection, sql: str, *params: object) -> str | None:
         "array_fill(now(), ARRAY[n])::text",
     ],
 )
-def test_timeout_interrupts_work_on_a_large_value(conn: txndb.Connection, value: str) -> None:
+def test_statement_timeout_interrupts_an_operation_on_a_large_value(
+    conn: txndb.Connection, value: str
+) -> None:
     with conn.clone() as other:
         other.execute("SET statement_timeout = '30ms'")
         for _ in range(2):  # The second execution has a cached plan, and starts in a batch.
@@ -51,14 +53,14 @@ def test_timeout_interrupts_work_on_a_large_value(conn: txndb.Connection, value:
         assert conn.execute("SELECT length(repeat('x', 66 * n)) FROM t").fetchall() == [(66_000_000,)]
 
 
-def test_timeout_interrupts_the_parsing_of_a_parameter_or_literal(conn: txndb.Connection) -> None:
+def test_statement_timeout_interrupts_parsing_a_large_parameter_or_literal(conn: txndb.Connection) -> None:
     with conn.clone() as other:
         other.execute("SET statement_timeout = '200ms'")
         assert _sqlstate(other, "UPDATE t SET doc = %s WHERE k = 1", DOCUMENT + "!") == "57014"
         assert _sqlstate(other, f"UPDATE t SET doc = '{DOCUMENT}!' WHERE k = 1") == "57014"
 
 
-def test_timeout_interrupts_the_parsing_of_a_copied_value(conn: txndb.Connection) -> None:
+def test_statement_timeout_interrupts_parsing_a_large_value_in_copy(conn: txndb.Connection) -> None:
     with conn.clone() as other:
         other.execute("SET statement_timeout = '400ms'")
         with pytest.raises(txndb.Error) as raised:

@@ -1,4 +1,4 @@
-"""`--memory` is divided among processes, caches and statements, and the system table shows who uses it."""
+"""`--memory` is divided among processes, caches and statements, and `txndb_internal.memory` shows its use."""
 
 from pathlib import Path
 
@@ -11,20 +11,20 @@ from txndb.server.config import ConfigError
 from txndb.server.resources import MB, plan_memory
 
 
-def test_processes_share_the_memory_and_the_cache() -> None:
+def test_memory_and_cache_options_are_divided_among_worker_processes() -> None:
     assert plan_memory(1024 * MB, processes=2) == plan_memory(512 * MB)
     plan = plan_memory(2048 * MB, 400 * MB, processes=2)
     assert (plan.total_bytes, plan.block_cache_bytes) == (1024 * MB, 200 * MB)
     assert plan_memory(plan.total_bytes, plan.block_cache_bytes) == plan
 
 
-def test_memory_that_leaves_too_little_for_statements_is_refused() -> None:
+def test_memory_option_is_rejected_if_it_leaves_too_little_for_statements() -> None:
     plan_memory(320 * MB)
     with pytest.raises(ConfigError, match="--memory is too small"):
         plan_memory(512 * MB, 400 * MB)
 
 
-def test_default_memory_follows_the_container_and_grows_to_fit_other_options(
+def test_default_memory_size_follows_the_container_limit_and_grows_to_fit_other_options(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(platform, "memory_limit_bytes", lambda: 800 * MB)
@@ -33,7 +33,7 @@ def test_default_memory_follows_the_container_and_grows_to_fit_other_options(
     assert (plan.block_cache_bytes, plan.working_bytes) == (700 * MB, 1000 * MB)
 
 
-def test_system_table_shows_the_budget_of_an_embedded_database_and_its_consumers(tmp_path: Path) -> None:
+def test_memory_table_shows_the_budget_of_an_embedded_database_and_usage_per_session(tmp_path: Path) -> None:
     with txndb.connect(tmp_path / "data", memory="400MB") as conn:
         conn.execute("DECLARE c CURSOR FOR SELECT g FROM generate_series(1, 20000) g ORDER BY -g")
         conn.execute("FETCH c")

@@ -148,7 +148,7 @@ def test_handshake_rejection_is_not_logged_if_the_peer_is_still_starting() -> No
     run(scenario)
 
 
-def test_a_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated(monkeypatch) -> None:
+def test_dns_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated(monkeypatch) -> None:
     monkeypatch.setattr("txndb.server.peers.links.CONNECT_TIMEOUT_S", 0.2)
     lookups = []
 

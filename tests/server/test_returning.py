@@ -1,4 +1,4 @@
-"""The rows of a large RETURNING spill to a file, and reach the client on every route (rule W1)."""
+"""A large RETURNING result spills to a file, and reaches the client however the statement is sent (rule W1)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def update_count(url):
 
 
 @pytest.mark.parametrize("prefix", ["", "SELECT; "])
-def test_W1_client_gets_all_returned_rows_and_the_statement_commits(url, prefix):
+def test_W1_update_with_a_large_returning_result_sends_all_rows_and_commits(url, prefix):
     before = update_count(url)
     with psycopg.connect(url, autocommit=True) as connection:
         cursor = connection.execute(prefix + UPDATE)
@@ -54,7 +54,7 @@ def test_W1_client_gets_all_returned_rows_and_the_statement_commits(url, prefix)
 
 
 @pytest.mark.parametrize("statement", [UPDATE, f"WITH updated AS ({UPDATE}) TABLE updated"])
-def test_W1_portal_returns_the_rows_in_parts(url, statement):
+def test_W1_large_returning_result_can_be_fetched_from_a_portal_in_parts(url, statement):
     before = update_count(url)
     address = urlsplit(url)
     with socket.create_connection((address.hostname, address.port)) as connected:

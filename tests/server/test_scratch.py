@@ -46,7 +46,7 @@ def test_writing_a_scratch_file_fails_when_the_disk_is_nearly_full(
     asyncio.run(run())
 
 
-def test_cancelled_write_does_not_reach_a_file_that_is_opened_later(tmp_path: Path) -> None:
+def test_cancelled_scratch_file_write_does_not_corrupt_a_file_opened_later(tmp_path: Path) -> None:
     async def run() -> None:
         io, file = await _open_scratch(tmp_path)
         proceed = threading.Event()

@@ -178,7 +178,7 @@ def test_listeners_reuse_saved_ports_unless_configured_otherwise() -> None:
     assert ServerConfig(None, sql="0.0.0.0", insecure=True).listeners({})["sql"] == Listener("0.0.0.0", 0)
 
 
-def test_is_loopback_accepts_only_loopback_hosts() -> None:
+def test_only_loopback_hosts_are_classified_as_loopback() -> None:
     hosts = ["127.0.0.1", "127.9.9.9", "::1", "localhost", "0.0.0.0", "::", "10.0.0.1", "db.example", ""]
     assert [is_loopback(host) for host in hosts] == [True] * 4 + [False] * 5
 

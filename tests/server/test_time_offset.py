@@ -18,7 +18,7 @@ DAY_S = 86_400
 
 
 @pytest.mark.skipif(faketime_library() is None, reason="libfaketime is not installed (Debian: faketime)")
-def test_cluster_whose_clock_was_a_day_ahead_serves_with_the_offset_that_the_command_names(tmp_path):
+def test_time_offset_command_restores_service_after_all_clocks_were_a_day_ahead(tmp_path):
     environment = faked_clock(tmp_path / "clock")
     write_offset(tmp_path / "clock", DAY_S * 1_000_000)
     addresses = [f"{HOST}:{free_port()}" for _ in range(2)]

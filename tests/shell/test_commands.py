@@ -184,7 +184,7 @@ def test_tab_completions_depend_on_the_surrounding_sql(
     assert [one.text for one in found] == offered
 
 
-def test_functions_and_extensions_are_listed(run):
+def test_backslash_df_and_dx_list_functions_and_extensions(run):
     output, messages = run(
         "BEGIN; CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql AS 'SELECT 2 * n';\n\\df\n\\df chr\n"
         "CREATE EXTENSION citext;\n\\dx ci*\n"
@@ -213,7 +213,7 @@ def test_functions_and_extensions_are_listed(run):
         ("MDY", "2026-03-04, a\n2026-03-05,b", "2026-03-04, a", ""),
     ],
 )
-def test_import_warns_about_data_that_may_have_been_misread(run, order, data, loaded, warning):
+def test_backslash_copy_warns_about_data_that_may_have_been_misread(run, order, data, loaded, warning):
     Path("visits.csv").write_text(f"day,name\n{data}\n")
     output, messages = run(
         f"BEGIN; SET datestyle = {order}; CREATE TABLE visits (day date, name text);\n"

@@ -1,4 +1,4 @@
-"""`txndb migrate` between a real PostgreSQL server and a real node."""
+"""Tests of `txndb migrate` between a real PostgreSQL server and a real node."""
 
 import os
 import re
@@ -74,7 +74,7 @@ def databases(servers):
     return [f"{server}/{name}" for server in servers]
 
 
-def test_guide_moves_a_database_and_back(servers, tmp_path):
+def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp_path):
     old, new = (f"{server}/shop" for server in servers)
     for statement in (
         "CREATE ROLE app",
@@ -114,7 +114,7 @@ def test_guide_moves_a_database_and_back(servers, tmp_path):
     assert sql(old, LEFTOVERS) == sql(new, LEFTOVERS) == []
 
 
-def test_nothing_changes_unless_the_report_is_accepted(databases):
+def test_migrate_changes_nothing_without_confirmation_or_if_a_precondition_fails(databases):
     source, target = databases
     sql(source, f"{TABLES}; CREATE TABLE shapes (at point)")
     output = migrate(source, target, exit_code=1)
@@ -131,7 +131,7 @@ def test_nothing_changes_unless_the_report_is_accepted(databases):
     )
 
 
-def test_cutover_refuses_writers_differences_and_unknown_tables(databases, monkeypatch):
+def test_cutover_is_refused_if_the_source_is_still_written_or_the_tables_differ(databases, monkeypatch):
     target, source = databases
     sql(source, TABLES)
     migrate(source, target, "--yes", "--no-follow")
@@ -170,7 +170,7 @@ def test_primary_key_with_a_generated_column_is_not_used_as_the_replica_identity
     assert sql(source, LEFTOVERS) == []
 
 
-def test_each_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
+def test_each_migration_step_can_be_repeated_after_an_interruption(databases, monkeypatch):
     source, target = databases
     sql(source, TABLES)
 
@@ -201,7 +201,9 @@ def test_each_step_can_be_repeated_after_an_interruption(databases, monkeypatch)
     assert sql(source, LEFTOVERS) == sql(target, LEFTOVERS) == []
 
 
-def test_pg_dump_must_be_recent_and_gets_no_password_as_an_argument(databases, monkeypatch, tmp_path):
+def test_migrate_requires_a_recent_pg_dump_and_keeps_the_password_off_its_command_line(
+    databases, monkeypatch, tmp_path
+):
     source, target = databases
     arguments = source.replace("root@", "root:hunter2@"), target, "--check"
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -218,13 +220,13 @@ def test_pg_dump_must_be_recent_and_gets_no_password_as_an_argument(databases, m
 
 
 @pytest.mark.parametrize("url", ["mysql://u:hunter2@h/d", "postgresql://u:hunter2/x@h/d", "password=hunter2"])
-def test_invalid_url_is_not_quoted(url):
+def test_invalid_url_error_does_not_reveal_the_password(url):
     output = migrate(url, url, exit_code=1)
     assert "SOURCE_URL is not a valid URL" in output
     assert "hunter2" not in output
 
 
-def test_connection_string_means_the_same_to_libpq():
+def test_url_is_converted_to_an_equivalent_libpq_connection_string():
     address = parse_url("txndb://u:a%27%5C%20b@one,two:5/d%20b?sslmode=verify-full", "URL")
     assert conninfo_to_dict(connection_string(address, with_secrets=True)) == {
         "host": "one,two",
@@ -236,7 +238,7 @@ def test_connection_string_means_the_same_to_libpq():
     }
 
 
-def test_actions_of_a_rule_stay_in_its_statement():
+def test_splitting_a_dump_keeps_a_create_rule_with_several_actions_in_one_statement():
     rule = "CREATE RULE r AS ON INSERT TO t DO (SELECT ')'; DELETE FROM u; )"
     assert list(split_dump(f"\\restrict a1\n-- note\n{rule};\nSELECT 1;\n\\unrestrict a1\n")) == [
         rule,

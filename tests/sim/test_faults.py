@@ -228,7 +228,7 @@ def test_after_event_hook_runs_only_for_a_live_process() -> None:
         ({1: (1, b"a"), 2: (2, b"b")}, {2: (2, b"c")}, 2),
     ],
 )
-def test_first_mismatch_finds_violations_of_rafts_log_matching_property(
+def test_log_comparison_finds_violations_of_rafts_log_matching_property(
     one: dict[int, tuple[int, bytes]], other: dict[int, tuple[int, bytes]], index: int
 ) -> None:
     assert first_mismatch(one, other) == index

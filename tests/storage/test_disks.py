@@ -153,7 +153,7 @@ def test_simulated_disk_raises_when_full_and_after_a_scheduled_crash() -> None:
     assert disk.list() in ([], ["f"])
 
 
-def test_free_bytes_excludes_space_reserved_for_engine_compaction(tmp_path: Path) -> None:
+def test_free_disk_space_excludes_space_reserved_for_engine_compaction(tmp_path: Path) -> None:
     """A RocksDB compaction writes new SST files before it deletes the old ones. Unless disk space is reserved for
     that, a compaction could fill the disk and stop the node.
     """
@@ -185,7 +185,7 @@ def test_short_write_is_continued_until_done_or_the_disk_is_full(
     file.close()
 
 
-def test_free_bytes_caches_the_size_of_the_engine_directory(tmp_path, monkeypatch):
+def test_free_disk_space_check_caches_the_size_of_the_engine_directory(tmp_path, monkeypatch):
     """`free_bytes` caches the size of the storage engine's directory. Otherwise every commit would make one system
     call per file in that directory.
     """

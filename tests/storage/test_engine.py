@@ -126,7 +126,7 @@ def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> Non
         )
 
 
-def test_get_all_returns_the_value_of_each_key(engine: Engine) -> None:
+def test_multi_key_get_matches_single_key_gets(engine: Engine) -> None:
     write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 2)))
     rng = random.Random(1)
     for count in (0, 1, 3, 16, 20, 200):
@@ -155,7 +155,7 @@ def test_a_checkpoint_is_a_consistent_copy(engine: Engine, tmp_path: Path) -> No
     copy.close()
 
 
-def test_approximate_bytes_is_close_to_the_data_size(engine: Engine) -> None:
+def test_size_estimate_of_a_key_span_is_close_to_its_data_size(engine: Engine) -> None:
     value = os.urandom(200)
     for start in range(0, 30_000, 1000):
         write(engine, *(("put", b"k%06d" % i, value) for i in range(start, start + 1000)))

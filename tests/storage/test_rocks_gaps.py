@@ -1,4 +1,4 @@
-"""Cursors cross runs of deleted keys correctly, and the RocksDB engine makes later reads skip them."""
+"""Cursors read correctly across runs of deleted keys ("gaps"), and the RocksDB engine lets later reads skip them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.storage.rocks_cursor import GAP_ENTRIES_MIN
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_cursor_reads_match_the_memory_engine_among_gaps_and_overwritten_keys(
+def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten_keys(
     seed: int, tmp_path: Path
 ) -> None:
     rng = Random(seed)
@@ -51,7 +51,9 @@ def test_cursor_reads_match_the_memory_engine_among_gaps_and_overwritten_keys(
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_gaps_are_crossed_once_and_bring_the_flush_forward(reverse: bool, tmp_path: Path) -> None:
+def test_runs_of_tombstones_are_scanned_only_once_and_trigger_an_early_memtable_flush(
+    reverse: bool, tmp_path: Path
+) -> None:
     batch = WriteBatch()
     for gap in range(FLUSH_GAPS):
         batch.put(b"%03d" % gap, b"v")
@@ -69,7 +71,7 @@ def test_gaps_are_crossed_once_and_bring_the_flush_forward(reverse: bool, tmp_pa
         assert not engine.needs_flush()
 
 
-def test_backward_scan_does_not_cross_a_gap_below_its_span(tmp_path: Path) -> None:
+def test_backward_scan_does_not_read_tombstones_below_its_span(tmp_path: Path) -> None:
     batch = WriteBatch()
     batch.put(b"b1", b"v")
     for number in range(2 * GAP_ENTRIES_MIN):

@@ -33,7 +33,7 @@ def load_and_delete(path: Path, value_bytes: int, *, as_span: bool) -> RocksEngi
     return engine
 
 
-def test_space_of_deleted_rows_records_and_spans_is_returned(tmp_path: Path) -> None:
+def test_disk_space_is_reclaimed_after_point_and_range_deletions(tmp_path: Path) -> None:
     """The cases run together, because RocksDB measures the age of its files on the real clock."""
     load_and_delete(tmp_path / "restarted", 1000, as_span=False).close()
     engines = [
@@ -58,8 +58,10 @@ def test_space_of_deleted_rows_records_and_spans_is_returned(tmp_path: Path) -> 
             assert list(engine.iterate(b"", b"z")) == [(b"kept", b"v")]
 
 
-def test_reader_does_not_delete_the_files_that_it_kept_alive(tmp_path: Path) -> None:
-    """Deleting large files takes seconds, during which the event loop would lose its leases."""
+def test_obsolete_sst_files_are_not_deleted_on_the_thread_that_closes_the_last_iterator(
+    tmp_path: Path,
+) -> None:
+    """Deleting large files takes seconds. If that blocked the event loop, the node would lose its leases."""
     batch = WriteBatch()
     batch.put(b"first", b"value")
     batch.put(b"last", b"value")

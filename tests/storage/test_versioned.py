@@ -1,4 +1,7 @@
-"""Storing the live rows apart changes no result, and makes scans independent of the history's size."""
+"""`VersionedEngine` stores the current ("live") rows separately from their MVCC history.
+
+This must change no result, and must make the cost of a scan independent of the size of the history.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +78,7 @@ def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: i
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_reads_match_a_plain_engine_through_migration_restarts_and_collection(
+def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restarts_and_gc(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deletions, "BYTES_MAX", 5000)
@@ -121,13 +124,13 @@ def test_store_keeps_the_old_layout_until_its_migration_begins() -> None:
     assert physical.image() == [(data_key(b"k", 2), b""), (data_key(b"k", 1), b"v")]
 
 
-def test_wide_value_is_not_stored_among_the_live_rows() -> None:
+def test_wide_value_is_not_copied_into_the_live_row_key_space() -> None:
     engine = migrated(MemoryEngine())
     write(engine, [b"k"], 1, WIDE)
     assert [entry for _, entry in engine.physical.iterate(LIVE, KEY_MAX)] == [b""]
 
 
-def test_batch_that_adds_and_removes_single_versions_is_refused() -> None:
+def test_write_batch_that_both_adds_and_deletes_mvcc_versions_is_refused() -> None:
     batch = WriteBatch()
     batch.delete(data_key(b"k", 2))
     mvcc.put(batch, b"k", 1, b"v")

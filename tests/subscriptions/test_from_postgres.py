@@ -1,4 +1,4 @@
-"""A real node that subscribes to PostgreSQL, and to itself over TLS."""
+"""Tests of a real node that subscribes to PostgreSQL, and to itself over TLS."""
 
 from contextlib import ExitStack
 from itertools import count
@@ -100,7 +100,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_transaction_gives_the_same_rows(sides, case):
+def test_subscriber_has_the_same_rows_as_postgresql_after_a_replicated_transaction(sides, case):
     pub, sub = sides
     definition, changes = CASES[case]
     for side in sides:
@@ -124,7 +124,7 @@ def test_filtered_rows_and_columns_are_routed_to_local_partitions(sides, key):
     assert contents(sub) == contents(pub, "(SELECT 'own', v, k FROM t WHERE k > 0)")
 
 
-def test_identity_that_lacks_a_generated_key_column_changes_no_arbitrary_row(sides):
+def test_subscription_stops_with_an_error_if_the_replica_identity_matches_several_rows(sides):
     pub, sub = sides
     for side in sides:
         side.execute(
@@ -164,7 +164,9 @@ def test_psql_and_pg_dump_show_a_subscription_without_its_password(sides, node):
     assert sub.execute("SELECT subconninfo FROM pg_subscription").fetchall() == [(connection,)]
 
 
-def test_connection_checks_destination_certificate_password_and_system(sides, node, tmp_path):
+def test_subscription_verifies_the_publishers_address_certificate_password_and_system_identifier(
+    sides, node, tmp_path
+):
     pub, sub = sides
     subscribe(pub, sub)
     sub.execute("CREATE ROLE reader LOGIN REPLICATION PASSWORD 'sésame'")

@@ -1,4 +1,4 @@
-"""Connection strings, the redaction of their passwords, malformed messages and the version gate."""
+"""Tests of subscription connection strings, password redaction, malformed messages and the cluster version check."""
 
 import struct
 
@@ -21,7 +21,7 @@ from txndb.versions import Since
         "postgres://?host=a&user=b&sslpassword=sesame",
     ],
 )
-def test_connection_string_means_what_it_means_to_libpq(text):
+def test_connection_string_is_parsed_as_in_libpq(text):
     conninfo = Conninfo(text)
     assert conninfo.values == conninfo_to_dict(text)
     assert "sesame" not in conninfo.without_secrets
@@ -36,7 +36,7 @@ def test_connection_string_means_what_it_means_to_libpq(text):
         *(f"host=a user=b password={rest}" for rest in ("open sesame", "'sesame")),
     ],
 )
-def test_invalid_connection_string_is_refused_without_quoting_its_values(text):
+def test_invalid_connection_string_error_does_not_reveal_the_password(text):
     with pytest.raises(SqlError, match="invalid connection string") as caught:
         Conninfo(text)
     assert "sesame" not in caught.value.message
@@ -62,14 +62,14 @@ def test_logs_and_statistics_hide_even_a_misquoted_connection_string(connection)
         b"D\0\0\0\7O\0\1n",
     ],
 )
-def test_message_of_the_wrong_length_is_a_protocol_error(payload):
+def test_replication_message_of_the_wrong_length_is_a_protocol_error(payload):
     assert parse_message(payload) is not None
     for damaged in (payload + b"\0", *(payload[:length] for length in range(len(payload)))):
         with pytest.raises(ProtocolError):
             parse_message(damaged)
 
 
-def test_subscriptions_need_the_cluster_version():
+def test_subscriptions_are_rejected_before_the_cluster_upgrade():
     statement = "CREATE SUBSCRIPTION s CONNECTION 'host=a user=b' PUBLICATION p WITH (connect = false)"
 
     async def run():

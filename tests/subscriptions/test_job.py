@@ -69,7 +69,7 @@ def pair():
         yield pair
 
 
-def test_conflict_stops_at_its_transaction_until_it_is_skipped(pair):
+def test_unique_violation_stops_the_subscription_until_the_failing_transaction_is_skipped(pair):
     pair.subscribe()
     pair.sub(
         "ALTER SUBSCRIPTION s DISABLE; ALTER SUBSCRIPTION s SET (disable_on_error); INSERT INTO t VALUES (3, 0)"
@@ -92,7 +92,7 @@ def test_conflict_stops_at_its_transaction_until_it_is_skipped(pair):
     assert pair.sub("SELECT subskiplsn::text FROM pg_subscription") == [("0/0",)]
 
 
-def test_missing_column_is_retried_until_it_is_added(pair):
+def test_subscription_retries_until_a_missing_column_is_added_to_the_subscriber(pair):
     pair.subscribe()
     pair.pub("ALTER TABLE t ADD w int; INSERT INTO t VALUES (1, 1, 1)")
     pair.until("error_code = '55000' AND error_table = 'public.t' AND lag_seconds > 3")
@@ -100,7 +100,7 @@ def test_missing_column_is_retried_until_it_is_added(pair):
     pair.assert_same("t")
 
 
-def test_recreated_slot_is_refused_until_it_is_accepted(pair):
+def test_subscription_rejects_a_recreated_slot_until_slot_name_is_set_again(pair):
     pair.subscribe()
     pair.sub("ALTER SUBSCRIPTION s DISABLE")
     pair.until("NOT (SELECT active FROM pg_replication_slots)")
@@ -112,7 +112,7 @@ def test_recreated_slot_is_refused_until_it_is_accepted(pair):
     pair.until("state = 'streaming'")
 
 
-def test_interrupted_copy_shows_no_rows_and_starts_again(pair, monkeypatch):
+def test_interrupted_initial_table_copy_shows_no_rows_and_restarts(pair, monkeypatch):
     monkeypatch.setattr(table_copy, "TRANSACTION_ROWS", 10)
     monkeypatch.setattr(claims, "RUNS_MAX", 1)
     pair.both("CREATE TABLE wide (body text)")
@@ -125,7 +125,7 @@ def test_interrupted_copy_shows_no_rows_and_starts_again(pair, monkeypatch):
     assert pair.status("tables_copied, rows_copied") == (2, 300)
 
 
-def test_disable_does_not_wait_for_a_blocked_transaction(pair):
+def test_disabling_a_subscription_does_not_wait_for_its_blocked_transaction(pair):
     pair.subscribe()
     with closing(pair.world.connect()) as holder:
         holder.execute("INSERT INTO t VALUES (1, 0)")
@@ -136,7 +136,7 @@ def test_disable_does_not_wait_for_a_blocked_transaction(pair):
     assert pair.sub("TABLE t") == []
 
 
-def test_truncate_spares_a_referencing_table_that_was_copied_later(pair):
+def test_replicated_truncate_keeps_the_rows_of_a_referencing_table_that_was_copied_later(pair):
     pair.subscribe()
     pair.sub("ALTER SUBSCRIPTION s DISABLE")
     pair.both("CREATE TABLE child (k int REFERENCES t)")
@@ -147,7 +147,7 @@ def test_truncate_spares_a_referencing_table_that_was_copied_later(pair):
     pair.assert_same("(t FULL JOIN child USING (k))")
 
 
-def test_transactions_on_a_published_table_are_not_combined(pair):
+def test_subscriber_does_not_merge_transactions_on_a_table_that_it_publishes_itself(pair):
     pair.pub("INSERT INTO t VALUES (1, 0)")
     pair.subscribe()
     pair.sub("ALTER SUBSCRIPTION s DISABLE; CREATE PUBLICATION onward FOR TABLE t")
@@ -183,7 +183,7 @@ def test_triggers_run_as_the_table_owner_with_an_empty_search_path(pair):
     assert pair.sub("TABLE log") == [(event, "ann", "{}") for event in events]
 
 
-def test_sequences_are_reported_as_behind_until_they_are_refreshed(pair):
+def test_subscriber_sequences_are_reported_as_behind_until_refresh_sequences(pair):
     pair.pub("INSERT INTO t (v) VALUES (1), (2)")
     pair.subscribe()
     pair.sub("ALTER SUBSCRIPTION s DISABLE")
@@ -210,7 +210,7 @@ def test_restored_subscription_neither_consumes_nor_drops_the_slot(pair):
     assert "sesame" not in str([pair.sub("TABLE pg_subscription"), pair.sub("SHOW JOBS"), pair.world.story])
 
 
-def test_refused_statements_leave_the_subscription_and_slots_as_they_were(pair):
+def test_rejected_subscription_statements_change_neither_the_subscription_nor_its_slot(pair):
     pair.sub("INSERT INTO t VALUES (1, 1); CREATE ROLE ann; CREATE ROLE boss SUPERUSER")
     assert pair.refusal(CREATE) == "55000"
     assert pair.refusal(f"SET ROLE ann; {CREATE}") == "42501"

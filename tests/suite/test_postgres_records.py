@@ -34,7 +34,9 @@ def test_recorded_answers_are_read_back_unchanged(tmp_path):
         (Mode.CHECK, {"live": ANSWERS[::-1]}, "differs"),
     ],
 )
-def test_unusable_record_fails_with_the_command_that_rewrites_it(tmp_path, mode, change, problem):
+def test_unusable_postgresql_recording_fails_and_names_the_command_to_record_it_again(
+    tmp_path, mode, change, problem
+):
     answers(tmp_path, Mode.RECORD)
     with pytest.raises(pytest.fail.Exception, match=f"(?s){problem}.*the command"):
         answers(tmp_path, mode, **change)

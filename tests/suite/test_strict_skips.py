@@ -23,7 +23,7 @@ HEADER = "import pytest\nfrom tests.support.skips import Capability, require\n"
         ("pytest.importorskip('not_installed')", False),
     ],
 )
-def test_skip_fails_the_run_unless_its_capability_was_found_missing(tmp_path, source, is_expected):
+def test_skipped_test_fails_the_run_unless_the_machine_lacks_its_prerequisite(tmp_path, source, is_expected):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_passing.py").write_text("def test_pass(): pass")
     (tmp_path / "test_skipping.py").write_text(HEADER + source)

@@ -30,7 +30,7 @@ def small_blocks(monkeypatch):
 
 
 class Files(list):
-    """Opens scratch files in memory, and remembers them."""
+    """A factory of in-memory scratch files, which is also the list of the files that it has created."""
 
     def __call__(self):
         self.append(MemoryScratch())
@@ -100,7 +100,7 @@ def test_W1_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed, memory_byt
     assert not any(file.content for file in files)
 
 
-def test_W1_merges_keep_the_number_of_scratch_files_small():
+def test_W1_write_buffer_merges_its_spill_files_to_keep_their_number_small():
     files = Files()
     buffer, _ = new_buffer(files, write_buffer_bytes=500)
     rng = Random(1)
@@ -135,7 +135,7 @@ def test_W1_full_disk_loses_no_write_from_before_a_savepoint():
 
 
 @pytest.mark.parametrize("limit", [{"transaction_keys": len(KEYS)}, {"transaction_bytes": 105 * len(KEYS)}])
-def test_spilled_key_counts_once_toward_the_limits(limit):
+def test_spilled_key_counts_once_toward_the_transaction_limits(limit):
     buffer, _ = new_buffer(write_buffer_bytes=1000, **limit)
     for key in KEYS * 5:
         buffer.put(key, bytes(100))

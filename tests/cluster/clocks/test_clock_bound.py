@@ -369,7 +369,7 @@ class _KernelClock(SimClock):
         return ErrorSource.KERNEL
 
 
-def test_first_node_with_a_growing_clock_error_serves_from_its_start() -> None:
+def test_first_node_serves_right_after_startup_although_its_clock_error_is_growing() -> None:
     world = LeaseWorld(seed=3, started=0)
     host = world.hosts[0]
     host.clock = _KernelClock(host.shared.loop, derive(1, "kernel"), host.shared.clock)

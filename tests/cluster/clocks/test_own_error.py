@@ -13,7 +13,7 @@ from txndb.ranges.leaseholder.timestamps import Timestamps
 BOUND_US = 50_000
 
 
-def test_t7_commit_waits_for_the_measured_error_and_not_for_the_bound():
+def test_t7_commit_wait_lasts_for_the_measured_clock_error_instead_of_the_clock_error_bound():
     world = pinned_world(BOUND_US, error_us=1_000)
     connection = world.connect(2)
     world.execute(connection, "UPDATE t SET v = 1 WHERE k = 1")
@@ -23,14 +23,14 @@ def test_t7_commit_waits_for_the_measured_error_and_not_for_the_bound():
     assert 0.06 <= seconds_taken(world, connection.execute("UPDATE t SET v = 3 WHERE k = 1")) < 0.08
 
 
-def test_t7_commit_waits_for_the_bound_if_the_source_gives_only_an_estimate():
+def test_t7_commit_wait_uses_the_clock_error_bound_if_the_clock_error_is_not_measured():
     world = pinned_world(BOUND_US, error_us=1_000)
     for host in world.hosts:
         host.clock.measured_error_us = lambda: None
     assert seconds_taken(world, world.connect(1).execute("UPDATE t SET v = 1 WHERE k = 1")) >= 0.1
 
 
-def test_t7_read_from_a_node_with_a_large_error_does_not_wait_at_the_leaseholder():
+def test_t7_read_from_a_gateway_with_a_large_clock_error_does_not_wait_at_the_leaseholder():
     world = pinned_world(BOUND_US, error_us=1_000)
     world.hosts[1].clock.pin(0, 45_000)
     connection = world.connect(2)
@@ -38,14 +38,14 @@ def test_t7_read_from_a_node_with_a_large_error_does_not_wait_at_the_leaseholder
     assert seconds_taken(world, connection.execute("SELECT v FROM t WHERE k = 1")) < 0.01
 
 
-def test_latest_does_not_fall_when_the_error_shrinks():
+def test_upper_bound_of_the_current_time_does_not_decrease_when_the_clock_error_shrinks():
     world = pinned_world(BOUND_US, error_us=40_000)
     before = world.node(1).clock.latest()
     world.hosts[0].clock.pin(0, 1_000)
     assert world.node(1).clock.latest() >= before
 
 
-def test_t7_clock_that_is_wrong_by_more_than_the_measured_errors_stops_serving():
+def test_t7_node_stops_serving_if_its_clock_skew_exceeds_the_measured_clock_errors():
     world = pinned_world(BOUND_US, error_us=1_000)
     world.hosts[2].clock.jump(20_000, as_drift=True)
     world.wait(3.0)
@@ -54,7 +54,7 @@ def test_t7_clock_that_is_wrong_by_more_than_the_measured_errors_stops_serving()
 
 
 @pytest.mark.parametrize("uses_own_error", [False, True], ids=["rule", "canary"])
-def test_t7_new_leader_commits_above_the_reads_of_a_predecessor_with_a_larger_error(
+def test_t7_new_leader_commits_above_the_read_timestamps_of_an_old_leader_with_a_larger_clock_error(
     monkeypatch, uses_own_error
 ):
     """The old leader's clock is ahead by the whole bound, so its snapshot lies twice the bound in the future.

@@ -43,7 +43,7 @@ def confirmed_time(source):
 
 
 @pytest.mark.parametrize("step_us", [1_500, -1_500, 5 * HOUR_US, -5 * HOUR_US])
-def test_t8_time_stands_still_from_a_step_until_it_is_confirmed(step_us):
+def test_t8_node_time_is_frozen_after_a_clock_step_until_the_step_is_confirmed(step_us):
     source = ScriptedTime()
     time, steps = confirmed_time(source)
     before_us = time.now_us()
@@ -58,7 +58,7 @@ def test_t8_time_stands_still_from_a_step_until_it_is_confirmed(step_us):
     assert time.now_us() == before_us + 10_000 + step_us
 
 
-def test_t8_pauses_between_readings_and_drift_are_not_steps():
+def test_t8_process_pauses_and_clock_drift_are_not_mistaken_for_clock_steps():
     source = ScriptedTime()
     source.drift_ppm = 500
     time, steps = confirmed_time(source)
@@ -78,7 +78,7 @@ def highest_commit_us(world, number):
 
 
 @pytest.mark.parametrize("error_us", [0, 1_000], ids=["shared clock", "own clocks"])
-def test_t8_leader_that_is_hours_ahead_harms_only_itself_and_recovers_without_a_restart(error_us):
+def test_t8_leader_whose_clock_is_hours_ahead_affects_no_other_node_and_recovers_without_a_restart(error_us):
     world = pinned_world(50 * error_us, error_us=error_us)
     connection = world.connect(1)
     world.hosts[0].clock.jump(5 * HOUR_US)
@@ -110,7 +110,7 @@ def test_t8_node_that_starts_alone_does_not_trust_its_clock():
     assert highest_commit_us(world, 2) < 1_000_000
 
 
-def test_t8_small_step_is_confirmed_without_waiting_for_a_silent_member():
+def test_t8_small_clock_step_is_confirmed_without_waiting_for_a_paused_node():
     world = pinned_world(50_000, error_us=10_000)
     world.hosts[2].incarnation.pause()
     world.hosts[0].clock.jump(3_000)
@@ -127,7 +127,7 @@ def test_t8_small_step_is_confirmed_without_waiting_for_a_silent_member():
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("step_us", [-500_000, -5_000_000])
-def test_t8_nodes_that_step_back_together_do_not_miss_each_others_commits(step_us, restarts):
+def test_t8_reads_see_earlier_commits_after_all_clocks_step_back_together(step_us, restarts):
     world = pinned_world(0, error_us=0)
     reader = world.connect(3)
     world.execute(reader, "SELECT v FROM t WHERE k = 1")
@@ -202,7 +202,7 @@ def test_t9_single_node_serves_after_its_clock_was_a_month_ahead(restarts):
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["step", "start"])
-def test_t9_offset_falls_to_zero_after_boots_in_1970(restarts):
+def test_t9_time_offset_returns_to_zero_when_a_clock_that_booted_in_1970_is_corrected(restarts):
     world = single_node()
     for key in (2, 3, 4):
         move_clock(world, HOUR_US - EPOCH_US, restarts=True)
@@ -213,7 +213,7 @@ def test_t9_offset_falls_to_zero_after_boots_in_1970(restarts):
     assert world.at(1, "SELECT count(*) FROM t") == [(4,)]
 
 
-def test_t9_gap_of_under_a_minute_is_waited_out():
+def test_t9_node_waits_instead_of_adding_a_time_offset_if_its_clock_is_set_back_under_a_minute():
     world = single_node()
     move_clock(world, -20_000_000, restarts=False)
     assert "set back by less than a minute" in world.node(1).health.why_not_serving()
@@ -222,7 +222,7 @@ def test_t9_gap_of_under_a_minute_is_waited_out():
     assert offset_us(world) == 0
 
 
-def test_single_node_survives_a_step_beyond_the_last_timestamp():
+def test_single_node_recovers_after_its_clock_jumps_beyond_the_largest_timestamp_and_back():
     world = single_node()
     move_clock(world, 1500 * MONTH_US, restarts=False)
     with pytest.raises(TxndbError) as caught:
@@ -234,7 +234,7 @@ def test_single_node_survives_a_step_beyond_the_last_timestamp():
     assert offset_us(world) == 0
 
 
-def test_step_of_a_single_node_fails_no_statement():
+def test_clock_step_in_a_single_node_cluster_fails_no_statement():
     world = single_node()
     connection = world.connect(1)
     for jump_us in (50_000, -50_000, HOUR_US):
@@ -243,14 +243,14 @@ def test_step_of_a_single_node_fails_no_statement():
     assert world.execute(connection, "SELECT k FROM t") == [(4,)]
 
 
-def test_t9_node_that_holds_an_old_cluster_version_stores_no_offset_and_says_so():
+def test_t9_node_held_at_an_old_cluster_version_stores_no_time_offset_and_reports_why_it_cannot_serve():
     world = single_node(binary_version=Since.TIME_OFFSET - 1)
     move_clock(world, -MONTH_US, restarts=False)
     assert offset_us(world) == 0
     assert "without --hold-version" in world.node(1).health.why_not_serving()
 
 
-def test_t9_node_that_joins_gets_the_offset():
+def test_t9_joining_node_receives_the_clusters_time_offset():
     world = single_node()
     move_clock(world, MONTH_US, restarts=False)
     move_clock(world, 0, restarts=False)
@@ -260,7 +260,7 @@ def test_t9_node_that_joins_gets_the_offset():
     assert world.at(2, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
 
 
-def test_t9_larger_cluster_names_the_command_that_sets_the_offset():
+def test_t9_multi_node_cluster_suggests_the_time_offset_command_after_all_clocks_are_set_back():
     world = pinned_world(50_000, error_us=1_000)
     for jump_us in (5 * HOUR_US, 0):
         for host in world.hosts:

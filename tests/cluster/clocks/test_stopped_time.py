@@ -22,7 +22,7 @@ def step_third_clock(world):
     world.wait(1.0)
 
 
-def test_t8_stepped_node_does_not_abort_schema_changes_on_other_nodes(world):
+def test_t8_clock_step_on_one_node_does_not_abort_schema_changes_on_other_nodes(world):
     world.at(1, "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'")
     world.at(3, "SELECT f()")
     step_third_clock(world)
@@ -31,7 +31,7 @@ def test_t8_stepped_node_does_not_abort_schema_changes_on_other_nodes(world):
     assert world.at(2, "SELECT f()") == [(4,)]
 
 
-def test_t8_stepped_node_does_not_answer_from_an_expired_catalog_lease(world):
+def test_t8_node_does_not_use_an_expired_catalog_lease_after_a_clock_step(world):
     world.at(1, "CREATE VIEW rate AS SELECT 1")
     connection = world.connect(3)
     world.execute(connection, "TABLE rate")
@@ -46,7 +46,7 @@ def test_t8_stepped_node_does_not_answer_from_an_expired_catalog_lease(world):
     assert world.execute(connection, "TABLE rate") == [(2,)]
 
 
-def test_t8_session_on_a_stepped_node_learns_that_its_advisory_locks_are_lost(world):
+def test_t8_session_reports_that_its_advisory_locks_are_lost_after_a_clock_step_on_its_node(world):
     holder = world.connect(3)
     world.execute(holder, "SELECT pg_advisory_lock(1)")
     step_third_clock(world)
@@ -56,7 +56,7 @@ def test_t8_session_on_a_stepped_node_learns_that_its_advisory_locks_are_lost(wo
         world.execute(holder, "SELECT pg_try_advisory_lock(1)")
 
 
-def test_t8_relative_as_of_does_not_count_from_a_step_that_it_is_the_first_to_see(world):
+def test_t8_relative_as_of_system_time_ignores_a_clock_step_that_was_not_yet_detected(world):
     async def read():
         world.node(3).clock.now()
         world.hosts[2].clock.jump(-HOUR_US)

@@ -121,7 +121,7 @@ def test_cluster_startup_and_splits_do_not_trigger_an_extra_gc_scan(
     assert len(set(walks)) == 3 and versions(world) == {ROWS}
 
 
-def test_range_is_not_scanned_again_until_a_version_can_have_expired(monkeypatch):
+def test_gc_does_not_rescan_a_range_until_an_mvcc_version_can_have_expired(monkeypatch):
     scanned_thresholds = set()
     gc = mvcc.gc
 

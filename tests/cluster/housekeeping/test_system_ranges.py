@@ -18,7 +18,7 @@ def spans(world):
     return [(one.start, one.end) for one in world.node(1).descriptors()]
 
 
-def test_first_table_without_a_quorum_delays_neither_logins_nor_other_tables():
+def test_quorum_loss_in_the_first_user_table_delays_neither_logins_nor_other_tables():
     world = PlaceWorld(spare=2, rebalance=False, node_dead_after=600_000_000)
     world.sql("ALTER TABLE t SPLIT AT VALUES (50)", "CREATE TABLE other AS SELECT 1 AS k")
     stalled = world.sql("SHOW RANGES FROM TABLE t")[0][0]
@@ -42,12 +42,14 @@ def test_first_table_without_a_quorum_delays_neither_logins_nor_other_tables():
     assert not write.done()
 
 
-def test_new_cluster_is_split_before_its_first_node_is_ready():
+def test_new_cluster_separates_system_ranges_from_table_ranges_before_its_first_node_is_ready():
     assert spans(LeaseWorld(started=1)) == SEPARATE
 
 
 @pytest.mark.parametrize(("nodes", "version"), [(1, BINARY_VERSION), (3, BINARY_VERSION), (3, 2)])
-def test_store_of_an_earlier_release_is_split_after_a_restart(monkeypatch, nodes, version):
+def test_cluster_from_an_earlier_release_separates_system_ranges_from_table_ranges_after_a_restart(
+    monkeypatch, nodes, version
+):
     async def do_nothing(_):
         pass
 
@@ -65,7 +67,7 @@ def test_store_of_an_earlier_release_is_split_after_a_restart(monkeypatch, nodes
     assert world.at(nodes, "TABLE t") == [(1,)]
 
 
-def test_neither_unsplit_nor_a_dropped_table_lets_the_ranges_merge():
+def test_system_ranges_do_not_merge_with_table_ranges_after_unsplit_or_drop_table():
     world = PlaceWorld(ranges=2, range_merge_after=1_000_000)
     world.sql("ALTER TABLE t UNSPLIT ALL")
     world.until(lambda: len(world.ranges()) == 1)

@@ -1,4 +1,4 @@
-"""Placement counts bytes, so that a small disk does not fill before the others (rule G11)."""
+"""Replica placement considers disk usage, so that a small disk does not fill before the others (rule G11)."""
 
 from random import Random
 
@@ -24,7 +24,7 @@ def add_replicas(node, count, size):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_disks_of_different_sizes_fill_together_and_moves_stop(seed):
+def test_rebalancing_fills_disks_of_different_sizes_evenly_and_then_stops(seed):
     rng = Random(seed)
     views = {node: view(node, 0, free) for node, free in enumerate((600, 1500, 3000, 3000, 3000), 1)}
     ranges = [(rng.choice((0, 32, 64)), rng.sample(sorted(views), 3)) for _ in range(70)]
@@ -47,14 +47,14 @@ def test_disks_of_different_sizes_fill_together_and_moves_stop(seed):
     assert not moves and max(node.disk.fullness() for node in views.values()) < mean_fullness + 0.15
 
 
-def test_repair_prefers_a_node_with_room_but_uses_a_filling_one_if_it_must():
+def test_replica_repair_uses_a_nearly_full_node_only_if_no_other_node_has_room():
     voters = [view(1, 10, 90), view(2, 10, 90), NodeView(3, dead=True)]
     filling, roomy = view(4, 80, 20, replicas=1), view(5, 100, 900, replicas=9)
     assert choose_change(voters, [filling, roomy], Zone(), balance=True) == (Reason.REPAIR, 5, 3)
     assert choose_change(voters, [filling], Zone(), balance=True) == (Reason.REPAIR, 4, 3)
 
 
-def test_node_with_a_small_disk_gives_away_data_before_it_is_full():
+def test_replicas_move_off_a_node_before_its_small_disk_is_full():
     world = PlaceWorld(4, 7)
     world.sql("UPDATE t SET v = repeat('x', 20000)")
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 4)

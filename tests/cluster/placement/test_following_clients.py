@@ -37,7 +37,7 @@ def leaseholders(world):
     return {node for node, _ in leases(world).values()}
 
 
-def test_leases_follow_one_gateway_and_are_balanced_again_when_its_clients_spread():
+def test_leases_move_to_the_only_busy_gateway_and_are_rebalanced_when_clients_use_all_gateways():
     world = PlaceWorld(ranges=RANGES)
     read_from(world, [3], 22)
     assert leaseholders(world) == {3}
@@ -51,7 +51,7 @@ def test_leases_follow_one_gateway_and_are_balanced_again_when_its_clients_sprea
     assert leaseholders(world) != {3}
 
 
-def test_lease_preferences_outrank_the_clients():
+def test_lease_preferences_keep_leases_from_moving_to_the_busiest_gateway():
     world = PlaceWorld(localities=("zone=a", "zone=b", "zone=c"))
     world.sql("ALTER RANGE default CONFIGURE ZONE USING lease_preferences = '[[+zone=a]]'")
     world.wait(12)
@@ -61,7 +61,7 @@ def test_lease_preferences_outrank_the_clients():
     assert leaseholders(world) == {1}
 
 
-def test_gateway_that_was_recently_overloaded_attracts_no_lease(monkeypatch):
+def test_leases_do_not_move_to_a_gateway_that_was_recently_overloaded(monkeypatch):
     world = PlaceWorld(ranges=RANGES)
     with monkeypatch.context() as patch:  # Statements take no virtual time, so no queue would form by itself.
         patch.setattr(Scheduler, "has_long_queue", True)

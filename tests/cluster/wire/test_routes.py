@@ -34,7 +34,7 @@ def seconds(world, session, sql):
 
 @pytest.mark.parametrize("datagram", [False, True], ids=["breaks", "stays up"])
 @pytest.mark.parametrize("cut", CUTS)
-def test_both_ends_of_a_cut_link_serve_within_two_seconds(cut, datagram):
+def test_two_nodes_that_cannot_reach_each_other_serve_through_a_relay_within_two_seconds(cut, datagram):
     with SimulatedCluster() as world:
         sessions = with_table(world, 6)
         world._network.options = type(world._calm)(datagram=datagram)
@@ -50,7 +50,7 @@ def test_both_ends_of_a_cut_link_serve_within_two_seconds(cut, datagram):
         assert sessions[2].execute("SELECT sum(v) FROM t").fetchall() == [(18,)]
 
 
-def test_locks_leases_and_calls_cross_a_cut_link():
+def test_locks_catalog_leases_and_rpcs_keep_working_through_a_relay_when_a_link_is_cut():
     with SimulatedCluster() as world:
         sessions = with_table(world, 6)
         sessions[2].execute("BEGIN")
@@ -67,7 +67,7 @@ def test_locks_leases_and_calls_cross_a_cut_link():
         assert sessions[1].execute(everyone).fetchall() == sessions[3].execute(everyone).fetchall()
 
 
-def test_a_node_restarts_behind_a_cut_link():
+def test_restarted_node_serves_although_its_link_to_one_peer_is_cut():
     with SimulatedCluster() as world:
         with_table(world, 3)
         world._network.block(CUTS["both ways"])
@@ -78,7 +78,7 @@ def test_a_node_restarts_behind_a_cut_link():
         assert world.connect(2).execute("SELECT sum(v) FROM t").fetchall() == [(9,)]
 
 
-def test_another_member_takes_over_from_a_frozen_relay():
+def test_another_node_relays_messages_when_the_relay_node_is_paused():
     with SimulatedCluster(nodes=4) as world:
         world._network.block(CUTS["both ways"])
         world.wait(5)
@@ -98,7 +98,7 @@ def test_a_dead_node_is_not_reached_through_a_relay():
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_frozen_node_costs_a_scan_of_idle_ranges_one_timeout(nodes):
+def test_paused_node_delays_a_scan_of_many_idle_ranges_by_only_one_timeout(nodes):
     with SimulatedCluster(nodes=nodes) as world:
         sessions = with_table(world, 45)
         sessions[1].execute("SELECT count(*) FROM t")
@@ -109,7 +109,7 @@ def test_a_frozen_node_costs_a_scan_of_idle_ranges_one_timeout(nodes):
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 2
 
 
-def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
+def test_node_that_sends_but_cannot_receive_delays_a_scan_by_only_one_timeout():
     with SimulatedCluster() as world:
         sessions = with_table(world, 12)
         world._network.options = type(world._calm)(datagram=True)
@@ -117,7 +117,7 @@ def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
 
 
-def test_a_node_that_stops_receiving_is_noticed_although_it_has_been_slow():
+def test_peer_that_stops_receiving_is_detected_even_if_it_was_recently_marked_as_slow():
     """Node 3 has given up on its only relay, so only its direct pings can tell node 1 that it receives nothing."""
     with SimulatedCluster() as world:
         with_table(world, 2)
@@ -150,7 +150,7 @@ def limit_bandwidth(monkeypatch, mbit_per_s):
     return sizes
 
 
-def test_a_slow_link_carries_each_page_of_a_scan_once(monkeypatch):
+def test_scan_over_a_slow_link_does_not_resend_pages(monkeypatch):
     with SimulatedCluster() as world:
         writer = world.connect(1, autocommit=True)
         writer.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
@@ -163,7 +163,7 @@ def test_a_slow_link_carries_each_page_of_a_scan_once(monkeypatch):
         assert 4e6 < sum(sizes) < 5e6
 
 
-def test_a_link_that_is_busy_with_large_answers_stays_in_use(monkeypatch):
+def test_link_that_is_busy_with_large_responses_is_not_replaced_by_a_relay(monkeypatch):
     with SimulatedCluster() as world:
         writer = world.connect(1, autocommit=True)
         writer.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
@@ -176,7 +176,7 @@ def test_a_link_that_is_busy_with_large_answers_stays_in_use(monkeypatch):
         assert not any("is reached through" in line for line in world.story)
 
 
-def test_a_snapshot_crosses_a_cut_link():
+def test_raft_snapshot_is_sent_through_a_relay_when_the_direct_link_is_cut():
     with SimulatedCluster() as world:
         world._network.block(CUTS["both ways"])
         world.wait(2)

@@ -79,7 +79,10 @@ class _Generator:
         )
 
     def with_reader(self, script: Script) -> Script:
-        """Draw when readers yield (rule K10). A free session reads throughout the script, and may then write."""
+        """Choose a random delay after which readers yield their locks (rule K10), and add a long reader to the script.
+
+        The reader is added only if a client is unused. It runs three queries, and sometimes a write.
+        """
         rng = self._rng
         script = replace(script, reader_yield_ms=rng.choice(YIELD_DELAYS_MS))
         if len(script.nodes) == len(CLIENTS):

@@ -321,7 +321,7 @@ def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
 def servers_by_seed(
     postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None
 ) -> Generator[tuple[int, Servers], None, None]:
-    """Yield each seed with its servers. Without `txndb_url`, odd seeds get a node on which nearly everything spills."""
+    """Yield each seed with its servers. Without `txndb_url`, odd seeds get a node that spills to disk very early."""
     for parity, options in enumerate(((), TINY_SHARES)):
         if chosen := [seed for seed in seeds if seed % 2 == parity]:
             with ExitStack() as stack:

@@ -43,7 +43,7 @@ def test_table_descriptor_is_unchanged_by_encoding_and_decoding() -> None:
     assert decode_descriptor(encode_descriptor(_table())) == _table()
 
 
-def test_with_changes_returns_a_new_catalog_and_leaves_the_old_one_unchanged() -> None:
+def test_changing_a_catalog_returns_a_new_catalog_and_leaves_the_old_one_unchanged() -> None:
     old = Catalog(7, [_table()])
     new = old.with_changes([_table("u", 30000)], [20000])
     assert (old.table(DEFAULTDB_ID, "t"), new.table(DEFAULTDB_ID, "t")) == (_table(), None)

@@ -10,7 +10,7 @@ from tests.support.sql.harness import Database, rows, run_async
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_count_of_a_join_equals_the_number_of_its_rows(seed: int) -> None:
+def test_count_star_over_a_join_equals_the_number_of_joined_rows(seed: int) -> None:
     random = Random(seed)
 
     def values(different: int) -> str:

@@ -1,4 +1,4 @@
-"""The parts of publications that `postgres/publications.txt` cannot compare with PostgreSQL."""
+"""Tests of publication behavior that `postgres/publications.txt` cannot compare with PostgreSQL."""
 
 import pytest
 
@@ -70,7 +70,9 @@ async def images_of(db):
         ("DROP PUBLICATION p; INSERT INTO t VALUES (2, 'a'); DELETE FROM t", []),
     ],
 )
-def test_x11_only_rows_that_the_transaction_inserted_and_deleted_leave_images(transaction, expected):
+def test_x11_only_rows_inserted_and_deleted_in_one_transaction_are_saved_separately_for_replication(
+    transaction, expected
+):
     async def run():
         db, _ = await database_after(SCHEMA, f"BEGIN; {transaction}; COMMIT")
         codec, images = await images_of(db)
@@ -82,7 +84,9 @@ def test_x11_only_rows_that_the_transaction_inserted_and_deleted_leave_images(tr
     run_async(run())
 
 
-def test_x11_inserted_keys_are_remembered_after_they_spill(monkeypatch):
+def test_x11_rows_inserted_and_deleted_in_one_transaction_are_saved_for_replication_after_a_spill(
+    monkeypatch,
+):
     monkeypatch.setattr(write_buffer, "MEMTABLE_VERSIONS_MAX", 100)
 
     async def run():
@@ -95,7 +99,7 @@ def test_x11_inserted_keys_are_remembered_after_they_spill(monkeypatch):
     run_async(run())
 
 
-def test_x11_images_are_collected_once_the_threshold_passes_them():
+def test_x11_deleted_rows_saved_for_replication_are_removed_once_the_gc_threshold_passes_them():
     async def run():
         small_and_large = "INSERT INTO t VALUES (2, 'a'), (3, repeat('b', 900)); DELETE FROM t WHERE k > 1"
         db, session = await database_after(SCHEMA, small_and_large)
@@ -113,7 +117,7 @@ def test_x11_images_are_collected_once_the_threshold_passes_them():
     run_async(run())
 
 
-def test_several_publications_combine_by_the_highest_ancestor_and_by_action():
+def test_combined_publications_use_the_topmost_published_ancestor_and_the_row_filters_of_each_action():
     async def run():
         db, session = await database_after(
             """CREATE TABLE top (a int, b text) PARTITION BY LIST (a);
@@ -159,7 +163,7 @@ def test_dropping_a_database_drops_its_publications():
 
 
 @pytest.mark.parametrize("statement", ["CREATE PUBLICATION p", "CREATE TABLE t (position pg_lsn)"])
-def test_new_stored_formats_need_the_cluster_version(statement):
+def test_publications_and_pg_lsn_columns_are_rejected_before_the_cluster_upgrade(statement):
     async def run():
         db = Database(Since.LOGICAL_REPLICATION - 1)
         session = await db.session()

@@ -155,7 +155,7 @@ def test_syntax_tree_nodes_record_their_positions_in_the_sql_text() -> None:
     assert isinstance(concat, ast.Binary) and (concat.pos, concat.left.pos, concat.right.pos) == (12, 8, 15)
 
 
-def test_parse_one_requires_exactly_one_statement() -> None:
+def test_single_statement_parser_rejects_zero_or_several_statements() -> None:
     for sql in ("", "select 1; select 2"):
         with pytest.raises(SqlError) as error:
             parse_one(sql)

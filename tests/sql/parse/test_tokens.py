@@ -161,7 +161,7 @@ def test_lexical_scan_covers_every_character_and_agrees_with_tokenize(sql: str) 
         ("select 1; select", False),
     ],
 )
-def test_is_complete_detects_unterminated_statements(sql: str, complete: bool) -> None:
+def test_unterminated_statements_are_recognized_as_incomplete(sql: str, complete: bool) -> None:
     assert is_complete(sql) is complete
 
 

@@ -103,7 +103,7 @@ def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join
     run_async(run())
 
 
-def test_every_query_of_the_paths_workload_finds_a_row_of_an_inheritance_parent() -> None:
+def test_every_query_of_the_access_path_workload_finds_a_row_in_an_inheritance_parent() -> None:
     async def run() -> None:
         session = await Database().session()
         for sql in (

@@ -55,7 +55,7 @@ def test_roles_privileges_and_policies_are_rejected_before_the_cluster_upgrade()
     run_async(work())
 
 
-def test_find_login_reflects_changes_to_the_role():
+def test_login_lookup_reflects_changes_to_the_role():
     async def work():
         db = Database()
         root = await db.session()

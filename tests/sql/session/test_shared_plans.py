@@ -60,7 +60,7 @@ def test_similar_statements_are_not_parsed_or_planned_again(name: str) -> None:
     run_async(scenario())
 
 
-def test_folded_statement_keeps_its_parameter_types_and_text_across_schema_changes() -> None:
+def test_prepared_multi_row_insert_keeps_its_parameter_types_and_text_across_schema_changes() -> None:
     async def scenario() -> None:
         session = await new_session()
         await session.execute("CREATE TABLE t (n int, s text)")

@@ -1,4 +1,4 @@
-"""JSON that is taken apart window by window gives the same results and errors as JSON that is parsed in one call."""
+"""Large JSON is parsed in chunks ("windows"), with the same results and errors as when it is parsed in one call."""
 
 import json
 from collections.abc import Callable
@@ -39,7 +39,9 @@ def _outcome(function: Callable[[str], Any], document: str) -> Any:
 
 
 @pytest.mark.parametrize("window", [1, 7, 40])
-def test_results_do_not_depend_on_the_window(window: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_json_parsing_gives_the_same_results_for_any_chunk_size(
+    window: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rng = Random(window)
     functions = (
         text.check,

@@ -1,4 +1,4 @@
-"""Matching and ranking parse only part of a document, and give the results that parsing all of it gives."""
+"""Text search parses only part of a tsvector to match and rank it, with the same results as a full parse."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def _results(vector: str, query: str, method: int) -> tuple[bool, float, float]:
     return matching.matches(vector, query), matching.rank(*arguments), matching.rank_by_covers(*arguments)
 
 
-def test_partly_parsed_document_matches_and_ranks_like_the_whole() -> None:
+def test_text_search_matches_and_ranks_a_partly_parsed_tsvector_like_a_fully_parsed_one() -> None:
     rng = Random(1)
     for _ in range(500):
         vector = vectors.make(

@@ -13,7 +13,7 @@ def conn():
         yield connection
 
 
-def test_version_7_ascends_within_a_session(conn):
+def test_uuidv7_values_increase_within_a_session(conn):
     conn.execute("CREATE TABLE t (n int, id uuid PRIMARY KEY DEFAULT uuidv7())")
     conn.execute("INSERT INTO t SELECT generate_series(0, 499)")
     conn.execute("INSERT INTO t VALUES (%s)", (500,))
@@ -36,12 +36,12 @@ def test_time_based_uuid_holds_the_current_time(conn, function):
         ("00000000-0000-0000-0000-000000000000", None, None),
     ],
 )
-def test_version_and_time_are_extracted(conn, value, version, time):
+def test_uuid_extract_functions_return_the_version_and_the_timestamp(conn, value, version, time):
     query = "SELECT uuid_extract_version(%s), uuid_extract_timestamp(%s)"
     assert conn.execute(query, (value, value)).fetchone() == (version, time)
 
 
-def test_function_of_the_user_keeps_its_name(conn):
+def test_user_defined_uuidv7_function_takes_precedence_over_the_builtin(conn):
     conn.execute("BEGIN; CREATE FUNCTION uuidv7() RETURNS text RETURN 'mine'")
     row = conn.execute("SELECT uuidv7(), uuid_extract_version(pg_catalog.uuidv7())").fetchone()
     conn.rollback()

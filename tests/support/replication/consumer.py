@@ -64,7 +64,7 @@ class Consumer:
         return kind, body
 
     def until(self, wanted):
-        """Return the last message of each kind, up to one of the wanted kind."""
+        """Read until a message of the type `wanted` arrives. Return the last body of each message type."""
         bodies = {}
         while wanted not in bodies:
             kind, body = self._next()
@@ -88,7 +88,7 @@ class Consumer:
         return self
 
     def read_to(self, position):
-        """Return the (LSN, message) pairs before the first keepalive that reaches a position."""
+        """Read until a keepalive reports the LSN `position` or a later one. Return the (LSN, message) pairs."""
         messages = []
         while self.position < position:
             message = parse_publisher_message(self.until(b"d")[b"d"])

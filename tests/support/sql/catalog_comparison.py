@@ -49,7 +49,7 @@ INTERNAL = re.compile("pg_toast|RI_ConstraintTrigger|ri_constrainttrigger")
 
 
 def referenced_catalogs(postgres_url):
-    """Return the catalog that each (relation, column) with oids refers to."""
+    """Map each (relation, column) that holds oids to the system catalog that the oids refer to."""
     query = """SELECT fktable::text, fkcols[1], CASE WHEN pkcols[1] = 'oid' THEN pktable::text ELSE 'pg_class' END
         FROM pg_get_catalog_foreign_keys()"""
     with psycopg.connect(postgres_url) as conn:

@@ -1,4 +1,4 @@
-"""Creates storage engines that keep live rows apart, as those of a new cluster do."""
+"""Creates storage engines that store current rows separately from their MVCC history, as in a new cluster."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ def test_jepsen_plan_divides_the_duration_among_rounds_and_lists_skipped_faults(
     assert rounds[0].setup().small_disks == frozenset() and rounds[0].real_time
 
 
-def test_only_node_gets_the_small_disk() -> None:
+def test_disk_full_fault_in_a_single_node_cluster_targets_that_node() -> None:
     (planned,) = plan_rounds(("bank",), ("disk-full",), {}, nodes=1, seconds=5, clients=1, seed=7)
     assert planned.setup().small_disks == {1}
 
