@@ -284,7 +284,7 @@ def test_cancel_job_does_not_wait_for_the_last_step_of_an_index_build():
     assert world.execute(old, "COMMIT", VALID) == [(False,)]
 
 
-def test_only_a_node_that_sees_the_directory_adopts_the_job():
+def test_backup_to_a_local_directory_is_resumed_only_by_a_node_that_has_the_directory():
     world = cluster_with_rows()
     _, task, job_id = run_partway(world, "BACKUP TABLE t INTO '/local/b'")
     task.cancel()
