@@ -46,6 +46,11 @@ class RaftOptions(msgspec.Struct, frozen=True):
     election_max_us: int = ELECTION_MAX_US
     log_bytes_max: int = LOG_BYTES_MAX
 
+    @classmethod
+    def for_store(cls, *, has_disk: bool) -> RaftOptions:
+        """Return the default options. A log in memory gets no reserve, because it has no disk that could fill up."""
+        return cls() if has_disk else cls(reserve_bytes=0)
+
     @property
     def recent_log_bytes(self) -> int:
         """How many bytes at the end of the node's Raft log count as recent.

@@ -198,9 +198,10 @@ class Embedded:
 
     async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
-        from txndb.cluster.options import NodeOptions
+        from txndb.cluster.options import NodeOptions, RaftOptions
 
-        return await Node.open(environment, NodeOptions(memory=self._memory))
+        raft = RaftOptions.for_store(has_disk=self._path is not None)
+        return await Node.open(environment, NodeOptions(memory=self._memory, raft=raft))
 
     def _on_fatal(self, error: BaseException) -> None:
         """Handle a fatal error by stopping the node instead of exiting the host program, whose connections

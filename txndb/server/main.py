@@ -267,7 +267,7 @@ class NodeProcess:
 
     async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
-        from txndb.cluster.options import NodeOptions
+        from txndb.cluster.options import NodeOptions, RaftOptions
         from txndb.versions import BINARY_VERSION
 
         config = self.config
@@ -276,6 +276,7 @@ class NodeProcess:
             host_id=host_id(),
             limits=self._limits,
             memory=environment.memory,
+            raft=RaftOptions.for_store(has_disk=self._data is not None),
             settings=dict(config.settings),
             publishers=config.publishers,
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),

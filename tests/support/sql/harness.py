@@ -44,7 +44,9 @@ def run_async(work: Coroutine[Any, Any, T]) -> T:
 class Database:
     """A new in-memory single-node cluster. Create it on a running event loop; the node stops when the loop ends."""
 
-    def __init__(self, version: int = BINARY_VERSION, raft: RaftOptions = RaftOptions()) -> None:
+    def __init__(
+        self, version: int = BINARY_VERSION, raft: RaftOptions = RaftOptions.for_store(has_disk=False)
+    ) -> None:
         self.kv = MemoryNode(version, raft)
         self.services = self.kv.sql.services
 
