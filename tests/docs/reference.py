@@ -191,8 +191,18 @@ def limit_row(name):
         else {"": 1}
     )
     value = getattr(NodeLimits(), name)
-    shown = next(f"{value // size}{unit}" for unit, size in units.items() if not value % size and unit != "d")
-    return code(name.removesuffix("_us")), code(shown), "no" if name in CEILINGS else "yes"
+
+    def show(number):
+        return code(
+            next(
+                f"{number // size}{unit}" for unit, size in units.items() if not number % size and unit != "d"
+            )
+        )
+
+    can_be_raised = "yes"
+    if name in CEILINGS:
+        can_be_raised = "no" if CEILINGS[name] == value else f"up to {show(CEILINGS[name])}"
+    return code(name.removesuffix("_us")), show(value), can_be_raised
 
 
 def settings():
