@@ -35,19 +35,19 @@ services:
   node1:
     <<: *node
     hostname: node1
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --join node1:7433,node2:7433,node3:7433 --init --certs /certs
     ports: ["127.0.0.1:7432:7432", "127.0.0.1:7480:7480"]
     volumes: ["node1:/data", "certs:/certs:ro", "backups:/backups"]
   node2:
     <<: *node
     hostname: node2
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs
     ports: ["127.0.0.1:7532:7432"]
     volumes: ["node2:/data", "certs:/certs:ro", "backups:/backups"]
   node3:
     <<: *node
     hostname: node3
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433,node2:7433,node3:7433 --certs /certs
     ports: ["127.0.0.1:7632:7432"]
     volumes: ["node3:/data", "certs:/certs:ro", "backups:/backups"]
 

@@ -76,8 +76,7 @@ spec:
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join \
-                --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
