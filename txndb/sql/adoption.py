@@ -123,10 +123,12 @@ class JobAdopter:
 
     def _start(self, number: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if number not in self._tasks:
-            task = self._tasks[number] = self._services.host.spawn(self._guarded(work), f"job {number}")
+            task = self._tasks[number] = self._services.host.spawn(
+                self._guarded(number, work), f"job {number}"
+            )
             task.add_done_callback(lambda _: self._tasks.pop(number))
 
-    async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _guarded(self, number: int, work: Callable[[], Awaitable[None]]) -> None:
         """Run background work and contain its errors, so that they cannot stop the node."""
         try:
             with suppress(
@@ -135,7 +137,7 @@ class JobAdopter:
                 await work()
         except Exception:  # noqa: BLE001
             self._services.statements.log(
-                f"a job failed with an unexpected exception: {traceback.format_exc()}"
+                f"job {number} failed with an unexpected exception: {traceback.format_exc()}"
             )
 
     async def _may_adopt(self, record: JobRecord) -> bool:
