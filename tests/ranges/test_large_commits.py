@@ -18,6 +18,7 @@ def test_trimming_span_locks_at_a_key_trims_every_span_that_contains_the_key() -
     held = HeldSpans([(b"a", b"f", SHARED), (b"c", b"h", SHARED)])
     held.cut_below(b"e")
     assert not held.covers(b"d", None, SHARED)
+    assert held.covers(b"e", None, SHARED) and held.covers(b"g", None, SHARED)
     assert sorted(start for start, _, _ in held) == [start for start, _, _ in held]
 
 

@@ -92,7 +92,7 @@ def test_replication_slots_are_rejected_before_the_cluster_upgrade():
     assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
 
 
-def test_slot_stays_valid_when_its_range_merges_with_a_garbage_collected_range_of_another_database():
+def test_range_with_the_history_of_a_slot_is_not_merged_with_a_garbage_collected_range():
     world = PlaceWorld(range_merge_after=1_000_000)
     world.at(
         1, "CREATE TABLE own (k int)", "CREATE DATABASE other", CREATE_SLOT, "INSERT INTO own VALUES (1)"
@@ -101,8 +101,10 @@ def test_slot_stays_valid_when_its_range_merges_with_a_garbage_collected_range_o
     world.execute(other, "CREATE TABLE busy (k int PRIMARY KEY)", "ALTER TABLE busy SPLIT AT VALUES (1), (9)")
     world.execute(other, "INSERT INTO busy VALUES (5)")
     world.wait(8)
+    range_count = len(world.ranges())
     world.execute(other, "ALTER TABLE busy UNSPLIT ALL", "DROP TABLE busy")
     world.wait(8)
+    assert len(world.ranges()) == range_count
     assert world.at(1, PEEK) == [(3,)]
 
 
