@@ -3,7 +3,7 @@
 #   make test    all tests that need neither a PostgreSQL server nor the Git history
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
-# runs txndb 1.6 times as fast as a default build from source, such as pyenv's.
+# runs txndb faster than a default build from source, such as pyenv's.
 CAN_SERVE := import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))
 PYTHON ?= $(shell /usr/bin/python3 -c '$(CAN_SERVE)' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
@@ -20,21 +20,24 @@ SOAK_ARGS ?=
 CANARY_ARGS ?=
 FUZZ_ARGS ?=
 LEDGER_ARGS ?=
-PYTEST_ARGS ?= -n 2 --dist worksteal
+# A third worker uses the time in which the tests of real processes leave two cores idle.
+WORKERS ?= 3
+PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
 LIVE := live_postgres or old_releases
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-live records sqlalchemy-2.0 duckdb-1.5.6 check golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-live records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
+# Compiling all development tools would take most of the time, and Python compiles a module when it is first used.
 $(STAMP): pyproject.toml constraints.txt txndb/versions.py | $(BIN)/pip
-	$(INSTALL) -e '.[dev]'
+	$(INSTALL) --no-compile -e '.[dev]'
 	touch $@ $(BIN)/txndb
 
 # The demo needs txndb and its dependencies, but none of the tools for development.
@@ -59,12 +62,14 @@ records: $(STAMP)
 	$(PYTEST) -q -p no:randomly -m recorded --postgres=record
 	find tests/recorded -type f ! -newer $(VENV)/.recording -delete
 
-check: docs
+check: lint
+	$(PYTEST) -q -p no:randomly tests/tidy
+
+lint: docs
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	PYTHONPATH=. $(BIN)/lint-imports --config importlinter.toml
-	$(PYTEST) -q -p no:randomly tests/tidy
 
 sqlalchemy-2.0: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ SQLAlchemy==2.0.30

@@ -60,13 +60,14 @@ def old(tmp_path, version):
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 
 
-def write_pairs(url, acknowledged, stop, progress):
+def write_pairs(url, acknowledged, stop, progress, is_starting):
     """Until `stop` is set, insert two rows per statement, each into a different key range of the table.
 
-    The positive key of each successful INSERT is appended to `acknowledged`.
+    The positive key of each successful INSERT is appended to `acknowledged`. The writer leaves more of the processor to
+    a node while the event `is_starting` is set.
     """
     key = 0
-    while not stop.wait(0.01):
+    while not stop.wait(0.1 if is_starting.is_set() else 0.01):
         key += 1
         with suppress(txndb.OperationalError), txndb.connect(url, autocommit=True) as conn:
             conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
@@ -81,6 +82,7 @@ def write_pairs(url, acknowledged, stop, progress):
 @pytest.mark.old_releases
 def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):
     nodes, acknowledged, stop, progress = {}, [], threading.Event(), threading.Condition()
+    is_starting = threading.Event()
     with ExitStack() as stack:
 
         def run(number, environment, *options):
@@ -94,8 +96,10 @@ def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, t
                 number, tmp_path / str(number), options, environment=environment, **ports
             )
             stack.callback(node.kill)
+            is_starting.set()
             node.spawn(others)
             node.wait_ready(90)
+            is_starting.clear()
 
         def until(done):
             with progress:
@@ -114,7 +118,7 @@ def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, t
             conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text, n serial UNIQUE); CREATE INDEX ON t (v)")
             conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
         load = stack.enter_context(ThreadPoolExecutor()).submit(
-            write_pairs, url, acknowledged, stop, progress
+            write_pairs, url, acknowledged, stop, progress, is_starting
         )
         stack.callback(stop.set)
         roll((1,), None, "--hold-version", str(version))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -14,11 +15,16 @@ CORE_PACKAGES = ("txn", "ranges", "cluster", "sql/session", "sql/optimizer")
 VAGUE_NAMES = {"found", "made", "one"}
 
 
-def nodes_in(directory):
-    """Yield a (file path, AST node) pair for every AST node in the Python files under a directory."""
+def nodes_in(directory, containing=""):
+    """Yield a (file path, AST node) pair for every AST node in the Python files under a directory.
+
+    Only the files that contain a match of the regular expression `containing` are parsed.
+    """
     for path in sorted(directory.rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            yield path.relative_to(PACKAGE), node
+        source = path.read_text("utf-8")
+        if re.search(containing, source):
+            for node in ast.walk(ast.parse(source)):
+                yield path.relative_to(PACKAGE), node
 
 
 def violation(node):
@@ -44,7 +50,9 @@ def test_core_packages_have_simple_assignments_and_descriptive_names(package):
 def test_sqlstates_are_written_as_named_constants_instead_of_string_literals():
     codes = {code for name, code in vars(SqlState).items() if name.isupper()}
     literals = []
-    for path, node in nodes_in(PACKAGE):
+    for path, node in nodes_in(
+        PACKAGE, containing=r"""["'][0-9A-Z]{5}["']|(sql_error|SqlError)\(\s*["'0-9]"""
+    ):
         match node:
             case ast.Call(func=ast.Name(id="sql_error" | "SqlError"), args=[ast.Constant(), *_]):
                 literals.append(f"{path}:{node.lineno}")
