@@ -326,7 +326,7 @@ def test_d10_catalog_function_called_through_a_view_sees_the_newest_catalog(worl
 def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The test switches the cluster between two DDL protocols, one DDL round at a time.
+    """During an upgrade, successive schema changes may use either of two DDL protocols.
 
     The old protocol revokes whole catalog leases, and the new one invalidates only the changed objects. Transactions
     must see the right schema under any mix of the two.

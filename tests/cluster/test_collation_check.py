@@ -62,7 +62,7 @@ def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypa
     assert not idle.warnings()
 
 
-def test_single_outdated_collation_key_is_detected_in_an_index_without_a_fingerprint(monkeypatch):
+def test_index_without_a_recorded_collation_version_is_scanned_for_outdated_keys(monkeypatch):
     world = world_with_index(OLD_VERSION, row_count=600)
     change_finnish_keys(monkeypatch, only="1300")
     restart_all(world, Since.COLLATION_FINGERPRINTS)

@@ -62,7 +62,7 @@ def test_first_node_to_restart_keeps_waiting_for_its_peers(world, rebooted):
     assert world.at(1, "TABLE t") == [(1, 10)]
 
 
-def test_replacement_for_a_node_that_lost_its_disk_reports_as_not_restored_until_it_has_replicas(world):
+def test_node_that_lost_its_disk_is_not_ready_until_its_replicas_are_rebuilt(world):
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
     host = world.hosts[2]
     host.kill()

@@ -34,7 +34,7 @@ def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> 
     assert len(CANARIES) == len(BROKEN)
 
 
-def test_each_phrase_that_identifies_a_check_occurs_in_a_message_of_the_source() -> None:
+def test_phrases_used_to_classify_violations_still_occur_in_the_source_code() -> None:
     paths = [path for path in Path(txndb.__file__).parent.rglob("*.py") if path.name != "canaries.py"]
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     assert [phrase for phrase, _ in CHECK_MESSAGES if phrase not in source] == []

@@ -408,7 +408,7 @@ def _decode_decimal(key: bytes, offset: int, flip: int) -> tuple[Decimal, int]:
     if kind in _SPECIAL:
         return _SPECIAL[kind], offset
     if kind != 2 and kind != 4:
-        raise ValueError(f"unknown decimal class {kind}")
+        raise ValueError(f"a decimal in a key starts with the unknown tag {kind}")
     inner = flip ^ (0xFF if kind == 2 else 0)
     point, offset = _decode_int(key, offset + 1, key[offset] ^ inner, inner)
     end = key.index(inner, offset)

@@ -1,5 +1,6 @@
-"""Tests of DDL options and settings that run on txndb only: what the options do, when they produce warnings, and
-which cluster version they require.
+"""Tests of what DDL options and settings do, when they produce warnings, and which cluster version they require.
+
+These tests do not compare txndb with PostgreSQL.
 """
 
 from __future__ import annotations
