@@ -174,3 +174,15 @@ def test_postgres_fdw_reads_row_estimates_from_the_explain_output_of_txndb(postg
         joined = "SELECT a FROM r JOIN generate_series(122, 130) g ON a = g ORDER BY a"
         assert postgres.execute(joined).fetchall() == [(122,), (123,)]
         postgres.rollback()
+
+
+@pytest.mark.parametrize("columns", [("parent", "path"), ("path", "parent")])
+def test_without_statistics_a_locking_scan_prefers_the_index_of_a_foreign_key(conn, columns):
+    """Scanning by `path` would lock the rows of all parents, so that editors of different parents would deadlock."""
+    conn.execute("CREATE TABLE owners (id int PRIMARY KEY)")
+    conn.execute("CREATE TABLE links (id serial PRIMARY KEY, parent int REFERENCES owners, path text)")
+    for column in columns:
+        conn.execute(f"CREATE INDEX ON links ({column})")
+    plan = text(conn, "DELETE FROM links WHERE parent = 3 AND path IN ('tags')")
+    conn.execute("DROP TABLE links, owners")
+    assert "links_parent_idx" in plan

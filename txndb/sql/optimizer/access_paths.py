@@ -235,9 +235,21 @@ class AccessPaths:
         cost += (entries if match.used else max(entries, costs.SCANNED_ROWS_MIN)) * entry_cost
         cost += share * (self._statistics.ranges - 1) * costs.REQUEST
         if self._context.locking or self._scan.lock:
-            # A lookup of one value conflicts only with statements that use that value, however small the table is.
-            cost += costs.LOCKED_TABLE * (min(share, entries / costs.SCANNED_ROWS_MIN) if match.used else 1.0)
+            cost += costs.LOCKED_TABLE * self._locked_share(match, share)
         return entries, cost
+
+    def _locked_share(self, match: IndexMatch, scanned_share: float) -> float:
+        """Estimate the share of the table's writers with which the locks of a scan conflict."""
+        if not match.used:
+            return 1.0
+        # A lookup of one value conflicts only with statements that use that value, however small the table is.
+        share = scanned_share * min(1.0, self.table_rows / costs.SCANNED_ROWS_MIN)
+        position = match.index.columns[0]
+        if any(position in key.columns for key in self._scan.table.foreign_keys):
+            distribution = self._estimator.distribution(self._columns[position].id)
+            if distribution is None or distribution.statistics is None:
+                share *= costs.FOREIGN_KEY_LOCK_SHARE
+        return share
 
     def _index_path(
         self, match: IndexMatch, conditions: Sequence[Expr], rows: float, wanted: Wanted

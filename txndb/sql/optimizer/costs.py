@@ -55,6 +55,11 @@ LOCKED_TABLE: Final = 5000.0
 
 In a read-write transaction a scan locks the spans that it reads, and so makes writers wait or retry.
 """
+FOREIGN_KEY_LOCK_SHARE: Final = 0.5
+"""Without statistics, a lookup by a foreign key is charged this part of the usual cost of its locks.
+
+Concurrent transactions usually work on different parents, but share the values of columns such as a status.
+"""
 SCANNED_ROWS_MIN: Final = 300.0
 """The fewest rows that a full scan is charged for, because a small table may have grown since it was measured."""
 UNFAMILIAR_ORDER: Final = 2000.0
