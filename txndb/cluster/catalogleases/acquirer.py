@@ -33,6 +33,12 @@ from txndb.txn.gateway import must_be_bounded
 from txndb.txn.run import run
 
 ACQUIRE_ATTEMPTS_MAX: Final = 100
+GRACE_US: Final = 250_000
+"""How long an acquisition waits for a younger DDL before it wounds it (K9).
+
+A DDL that holds the version row normally commits much sooner. If it does not, it may be waiting for the transaction
+that needs this lease, and no probe finds that deadlock.
+"""
 
 
 @dataclass(slots=True)
@@ -137,6 +143,7 @@ class Acquirer:
         if running is None or running.task is not asyncio.current_task():
             return  # the acquisition was replaced during its commit, which cannot be cancelled (M7)
         running.txn_age = txn.age
+        txn.waits.grace_us = GRACE_US
         row, version = await self._write_row(txn)
         commit_ts = await txn.commit()
         try:

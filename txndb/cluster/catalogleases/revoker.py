@@ -55,11 +55,11 @@ class Revoker:
         revocation = self._new_revocation(ddl, lease)
         since_us = node.env.time.monotonic_us()
         self.waiting.add(ddl.age)
-        # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
-        ddl.waits.grace_us = 0
         try:
             await revocation.wait_for_older_users(since_us)
             version = await raise_version(ddl)
+            # From now on transactions may wait for this DDL to get a lease, which no probe finds (K9).
+            ddl.waits.grace_us = 0
             await self._check_read_set(ddl, lease, version - 1)
             revocation.log_changes(version)
             not_before = lease.not_before

@@ -93,6 +93,9 @@ class UserLease(CatalogLease):
         """Return whether the transaction has looked up any of these catalog keys, in this or an earlier version."""
         return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
 
+    def is_unused(self) -> bool:
+        return super().is_unused() and not any(noted for noted, _ in self.earlier)
+
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Return whether a statement may use these catalog keys, given the DDL that is changing objects.
 

@@ -230,12 +230,22 @@ class StatementCounts(msgspec.Struct, gc=False):
         self.longest_us = max(self.longest_us, other.longest_us)
 
 
+class TransactionCounts(msgspec.Struct, gc=False):
+    """How many transactions of one database have ended on one node. Each attempt that the server retries counts."""
+
+    commits: int = 0
+    rollbacks: int = 0
+
+
 class StatementReport(msgspec.Struct):
     """One node's statement statistics since `reset_us`, and the number of times that entries were evicted."""
 
     entries: list[tuple[StatementKey, StatementCounts]]
     evictions: int
     reset_us: int
+    transactions: dict[int, TransactionCounts] = {}
+    """The counts by database id since `started_us`. A node of an older release reports neither field."""
+    started_us: int = 0
 
 
 class StatementFilter(NamedTuple):

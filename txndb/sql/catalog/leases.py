@@ -67,6 +67,10 @@ class CatalogLease:
         """Return whether the transaction depends on any of these catalog look-ups."""
         return not self.noted.isdisjoint(touched) or any(not p.isdisjoint(touched) for p in self.planned)
 
+    def is_unused(self) -> bool:
+        """Return whether the transaction depends on no catalog look-up so far."""
+        return not (self.noted or any(self.planned))
+
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Return whether a statement that depends on these catalog look-ups may run under this lease."""
         return True

@@ -11,6 +11,7 @@ from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
+from txndb.sql.commands.index_queue import wait_for_other_index_builds
 from txndb.sql.commands.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
@@ -105,6 +106,8 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
 async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
+    if isinstance(node, ast.CreateIndex):
+        await wait_for_other_index_builds(session, block, node.table)
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c = await context()
     fired = None

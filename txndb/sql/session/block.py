@@ -21,6 +21,7 @@ from txndb.errors import (
 from txndb.ids import Timestamp
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
+from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
 from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, TableDesc
@@ -84,6 +85,7 @@ class Block:
         "audited",
         "base",
         "catalog",
+        "counts",
         "dead",
         "deferred",
         "explicit",
@@ -144,6 +146,8 @@ class Block:
         """Whether the transaction must start with the newest catalog version, because it is the retry of one whose
         catalog turned out to be outdated while a statement ran.
         """
+        self.counts: TransactionCounts | None = None
+        """The counters of the session's database, until this transaction has been counted as ended."""
         self.own_ddl = False
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
@@ -241,6 +245,11 @@ class Block:
         Every such statement fetches the catalog first, so having a catalog shows this and no separate flag is needed.
         """
         return self.catalog is not None
+
+    @property
+    def has_used_catalog(self) -> bool:
+        """Whether the transaction's read set has any catalog object, so that DDL might wait for it (rule D9)."""
+        return self.lease is not None and not self.lease.is_unused()
 
     def statement_view(self) -> ReadView:
         """Return the view through which a new statement reads: its own snapshot under READ COMMITTED, else the
@@ -540,8 +549,18 @@ class Block:
             return check_error
         return error
 
+    def _count_commit(self) -> None:
+        if self.counts is not None:
+            self.counts.commits += 1
+            self.counts = None
+
     def release(self) -> None:
-        """Release the catalog lease and the transaction's advisory locks."""
+        """Release the catalog lease and the transaction's advisory locks. Unless it has committed, it counts as rolled
+        back.
+        """
+        if self.counts is not None:
+            self.counts.rollbacks += 1
+            self.counts = None
         self.has_only_read = False
         if self.table_events:
             self.services.statistics.cache.discard(self.table_events)
@@ -583,6 +602,7 @@ class Block:
                 await self.txn.commit()
                 self.services.statements.commit_wait_us += self.txn.commit_wait_us
                 self._commit_statistics()
+            self._count_commit()
         except OutcomeUnknownError:
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
@@ -612,6 +632,7 @@ class Block:
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""
+        self._count_commit()
         self.release()
         self.apply_notifies()
         await self.released()

@@ -1,0 +1,115 @@
+"""Tests that transactions whose schema changes do not contradict each other all commit."""
+
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.cluster.lease_world import leased
+from txndb.errors import TxndbError
+
+INDEX_NAMES = "SELECT indexname FROM pg_indexes WHERE tablename = 't' AND indexname <> 't_pkey' ORDER BY 1"
+
+
+@pytest.fixture
+def world():
+    return leased(tables=("t", "other"))
+
+
+def start_statements(world, session, *statements):
+    async def run():
+        for statement in statements:
+            await session.execute(statement)
+
+    return world.start(run())
+
+
+def sqlstate_of(world, task):
+    with pytest.raises(TxndbError) as caught:
+        world.finish(task)
+    return caught.value.code
+
+
+@pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
+def test_transactions_that_index_one_table_all_commit_however_long_the_first_takes(world, isolation):
+    for node in map(world.node, (1, 2, 3)):
+        node.limits = replace(node.limits, lock_wait_us=2_000_000)
+    older, holder, younger = (world.connect(number) for number in (1, 2, 3))
+    for session in (older, holder, younger):
+        world.execute(session, f"BEGIN ISOLATION LEVEL {isolation}")
+        world.wait(0.01)
+    world.execute(holder, "CREATE INDEX b ON t (v)")
+    waiting = [
+        start_statements(world, older, "CREATE UNIQUE INDEX a ON t (v, k)", "COMMIT"),
+        start_statements(world, younger, "CREATE INDEX c ON t ((v + 1))", "COMMIT"),
+    ]
+    world.wait(5)  # This is longer than the deadlock timeout and the nodes' limit on lock waits.
+    assert not any(task.done() for task in waiting)
+    world.execute(holder, "COMMIT")
+    for task in waiting:
+        world.finish(task)
+    assert world.at(1, INDEX_NAMES) == [("a",), ("b",), ("c",)]
+    world.at(2, "INSERT INTO t VALUES (2, 20)")
+    by_index = "SET enable_seqscan = off", "SELECT k FROM t WHERE v + 1 IN (11, 21) ORDER BY k"
+    assert world.at(3, *by_index) == [(1,), (2,)]
+
+
+def test_create_index_waiting_for_another_obeys_lock_timeout_and_proceeds_after_a_rollback(world):
+    holder, impatient, patient = (world.connect(number) for number in (1, 2, 3))
+    world.execute(holder, "BEGIN", "CREATE INDEX a ON t (v)")
+    timed = start_statements(world, impatient, "SET lock_timeout = '2s'", "BEGIN", "CREATE INDEX b ON t (v)")
+    waiting = start_statements(world, patient, "CREATE INDEX a ON t (k, v)")
+    assert sqlstate_of(world, timed) == "55P03"
+    world.at(1, "CREATE INDEX unrelated ON other (v)")
+    world.execute(holder, "ROLLBACK")
+    world.finish(waiting)
+    assert world.at(1, INDEX_NAMES) == [("a",)]
+
+
+def test_create_index_in_an_older_user_of_the_table_does_not_deadlock_with_a_committing_one(world):
+    older, younger = world.connect(1), world.connect(2)
+    world.execute(older, "BEGIN", "SELECT k FROM t")
+    world.execute(younger, "BEGIN", "CREATE INDEX b ON t (v)")
+    committing = start_statements(world, younger, "COMMIT")
+    world.finish(start_statements(world, older, "CREATE INDEX a ON t (v)", "COMMIT"), bound_s=5)
+    assert sqlstate_of(world, committing) == "40001"
+    assert world.at(3, INDEX_NAMES) == [("a",)]
+
+
+def test_role_that_does_not_own_a_table_cannot_block_its_index_builds(world):
+    stranger = world.connect(1)
+    world.execute(stranger, "CREATE ROLE stranger", "SET ROLE stranger", "BEGIN", "SAVEPOINT s")
+    assert sqlstate_of(world, start_statements(world, stranger, "CREATE INDEX b ON t (v)")) == "42501"
+    building = start_statements(world, world.connect(2), "BEGIN", "CREATE INDEX a ON t (v)")
+    world.finish(building, bound_s=1)
+
+
+def test_older_transactions_do_not_abort_unrelated_ddl_that_is_committing(world):
+    """Each commit needs the catalog's version row, and so does each node's lease on the next version."""
+    tasks = []
+    for name, gateway in zip("abcd", (1, 2, 3, 2), strict=True):
+        statements = []
+        for number in range(6):
+            statements += [
+                "BEGIN",
+                f"CREATE VIEW new_{name}{number} AS SELECT 1",
+                f"ALTER VIEW new_{name}{number} RENAME TO {name}{number}",
+                "COMMIT",
+            ]
+        tasks.append(start_statements(world, world.connect(gateway), *statements))
+    for task in tasks:
+        world.finish(task)
+    assert world.at(3, "SELECT count(*) FROM pg_views WHERE schemaname = 'public'") == [(24,)]
+
+
+def test_older_transaction_that_needs_a_catalog_lease_lets_a_younger_ddl_commit_first(world):
+    older, younger = world.connect(3), world.connect(1)
+    world.execute(older, "BEGIN")
+    world.execute(younger, "BEGIN", "CREATE VIEW by_younger AS SELECT 1")
+    slow_leases = world.node(2).sql.leases
+    slow_leases.on_message = partial(world.loop.call_later, 0.05, slow_leases.on_message)
+    committing = start_statements(world, younger, "COMMIT")
+    while not world.node(3).sql.leases._table.current.ended:
+        world.wait(0.005)
+    world.execute(older, "CREATE VIEW by_older AS SELECT 1", "COMMIT")
+    world.finish(committing)
