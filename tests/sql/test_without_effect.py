@@ -79,7 +79,7 @@ action, and `action.name` in one action.
 """
 UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *subscription* *replication*
     *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
-    pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_database_conflicts pg_stat_gssapi
+    pg_shmem_allocations pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
 """Name patterns of the system relations that are always empty because they describe features that txndb lacks."""
 READ_ONLY_SETTINGS = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}

@@ -20,6 +20,13 @@ def warning(section: str, key: str, given: str) -> str:
     return f"{given} has no effect: {declarations()[section][key]['warning']}"
 
 
+def setting_declaration(name: str) -> dict[str, Any] | None:
+    """Return the entry that declares a setting to be without effect, or None if the setting has its effect."""
+    for declaration in declarations()["settings"].values():
+        if any(fnmatchcase(name.lower(), pattern) for pattern in declaration.get("settings", ())):
+            return declaration
+    return None
+
+
 def is_setting_without_effect(name: str) -> bool:
-    patterns = (pattern for one in declarations()["settings"].values() for pattern in one.get("settings", ()))
-    return any(fnmatchcase(name.lower(), pattern) for pattern in patterns)
+    return setting_declaration(name) is not None

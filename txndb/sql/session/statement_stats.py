@@ -1,4 +1,4 @@
-"""Per-node statement statistics, for pg_stat_statements and metrics.
+"""Per-node statement statistics, for pg_stat_statements, pg_stat_database and metrics.
 
 A statement's duration is measured until it returns its first rows, or until its COPY begins.
 """
@@ -6,7 +6,7 @@ A statement's duration is measured until it returns its first rows, or until its
 from __future__ import annotations
 
 from bisect import bisect
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -17,6 +17,7 @@ from txndb.sql.catalog.activity import (
     StatementFilter,
     StatementKey,
     StatementReport,
+    TransactionCounts,
 )
 from txndb.sql.catalog.virtual import ClusterStatements
 from txndb.sql.plan.physical import Plan
@@ -69,6 +70,8 @@ class Statements:
         """Access to the statement statistics of the other nodes."""
         self.commit_wait_us = 0
         """The total time that statements have spent in commit wait."""
+        self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
+        """The transactions that have ended, by database id."""
         self._slow_us = slow_us
         self._wall_us = wall_us
         self._total_us = 0
@@ -77,7 +80,7 @@ class Statements:
         self._evictions = 0
         self._batches = 0
         self._batched = 0
-        self._reset_us = wall_us()
+        self._reset_us = self._started_us = wall_us()
 
     def count(
         self,
@@ -140,7 +143,9 @@ class Statements:
     def report(self) -> StatementReport:
         """Return this node's statistics of successful statements."""
         entries = [(key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls]
-        return StatementReport(entries, self._evictions, self._reset_us)
+        return StatementReport(
+            entries, self._evictions, self._reset_us, dict(self.transactions), self._started_us
+        )
 
     async def reports(self) -> list[StatementReport]:
         """Return the reports of all nodes that answer."""

@@ -113,6 +113,7 @@ class Transactions:
             at=at,
             settings=self.context.settings.values,
         )
+        block.counts = self.context.services.statements.transactions[self.context.info.database_id]
         block.writes_refused = needs_snapshot_per_statement
         block.set_isolation(level)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)

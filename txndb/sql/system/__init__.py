@@ -31,6 +31,7 @@ from txndb.sql.system import (
     builtin,
     collations,
     comments,
+    database_statistics,
     dependencies,
     extensions,
     information_schema,
@@ -74,7 +75,7 @@ _MODULES: Final = (
     subscriptions,
     views,
 )
-_WAITING: Final = (statements, table_statistics)
+_WAITING: Final = (database_statistics, statements, table_statistics)
 """The modules whose relations are computed anew for each scan, which may take long or have to wait."""
 _MAKERS: Final[dict[str, Maker]] = {
     name.removeprefix("info_"): make

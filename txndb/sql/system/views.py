@@ -12,6 +12,7 @@ from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID
 from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.system.objects import index_definition, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -124,12 +125,6 @@ pg_statio_all_tables = pg_statio_user_tables
 pg_stat_all_indexes = pg_stat_user_indexes
 
 
-def pg_stat_database(view: View) -> Iterator[Row]:
-    """List the databases. Their activity counters are not collected."""
-    for database in view.catalog.databases():
-        yield {"datid": database.id, "datname": database.name}
-
-
 def pg_settings(view: View) -> Iterator[Row]:
     parameters = view.info.parameters
     if parameters is None:
@@ -141,6 +136,7 @@ def pg_settings(view: View) -> Iterator[Row]:
             "name": one.name,
             "setting": value,
             "unit": one.unit or None,
+            "short_desc": describe_setting(one.name),
             "context": one.context[0],
             "vartype": one.type,
             "source": "default" if value == default else "session",

@@ -141,8 +141,10 @@ class Submitter:
         self._guard.end_batched()
         context.sequences.stop_recording()
         spent_us = self._guard.ended_us - self._guard.began_us
+        counts = self._services.statements.transactions[context.info.database_id]
         if error is None:
             assert member.result is not None
+            counts.commits += 1
             count, rows = member.result
             context.end_statement(source.text, executable.plan, spent_us, failed=False).rows += count
             self._on_done(
@@ -151,6 +153,7 @@ class Submitter:
                 )
             )
             return
+        counts.rollbacks += 1
         context.end_statement(source.text, executable.plan, spent_us, failed=True)
         if isinstance(error, TxndbError):
             self._planner.locate(source, error)
