@@ -163,7 +163,7 @@ def declared_collation(st: BindContext, expr: Expr) -> Collation | None:
         return expr.type.collation
     if not isinstance(expr, Col):
         return derived(declared_collation(st, part) for part in expr.children())
-    table_id, number = st.origins.get(expr.id, (0, 0))
+    table_id, number = st.table_columns.get(expr.id, (0, 0))
     table = st.catalog.by_id(table_id)
     oid = isinstance(table, TableDesc) and recorded_collation(st.catalog, table.column_at(number - 1))
     return next((Collation(name) for name, known in CODE_POINT_COLLATIONS.items() if known == oid), None)

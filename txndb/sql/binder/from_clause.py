@@ -176,6 +176,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
         st.required_privileges.on_system(relation)
         st.reads_catalog = True
+        _note_origins(st, relation.oid, [col for col in cols if col.name != TABLEOID])
         before = len(scope.columns)
         _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
@@ -196,6 +197,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
                 plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
         else:
             plan, names = _sequence_row(binder, relation)
+        _note_origins(st, relation.id, plan.columns)
         _name_columns(scope, alias, names, plan.columns, item.alias)
         scope.read_from(required)
         return plan
@@ -208,6 +210,12 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
     scope.marks[alias] = key_of(relation, scan.columns)[0]
     scope.columns += system_columns(st.catalog, relation, scan.columns, alias, required)
     return scan if relation.populated else _unpopulated(scan)
+
+
+def _note_origins(st: BindContext, oid: int, cols: Sequence[Col]) -> None:
+    """Record that `cols` are the columns of a view, sequence or system relation, in the order of their numbers."""
+    if oid:
+        st.origins.update((col.id, (oid, number)) for number, col in enumerate(cols, 1))
 
 
 def _unpopulated(scan: Scan) -> Logical:
@@ -272,6 +280,7 @@ def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
     for column, col in zip(table.columns, cols, strict=True):
         if not column.hidden:
             st.origins[col.id] = (table.id, column.position + 1)
+            st.table_columns[col.id] = st.origins[col.id]
             st.domains[col.id] = column.domain_id
             use_type(st.catalog, column.type_oid)
     held = _held(st, table, cols) if any(map(holds_index_expression, table.columns)) else ()
@@ -369,9 +378,10 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
         st.shared.append((cte, plan, names))
     _, plan, names = st.shared[number]
     columns = tuple(st.new_col(c.type, c.name, c.nullable) for c in plan.columns)
-    st.origins |= {
-        c.id: st.origins[o.id] for c, o in zip(columns, plan.columns, strict=True) if o.id in st.origins
-    }
+    for origins in (st.origins, st.table_columns):
+        origins |= {
+            c.id: origins[o.id] for c, o in zip(columns, plan.columns, strict=True) if o.id in origins
+        }
     st.domains |= {c.id: st.domains.get(o.id, 0) for c, o in zip(columns, plan.columns, strict=True)}
     return Shared(columns, plan, number), names
 

@@ -238,8 +238,13 @@ class BindContext:
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
         self.collation = catalog.default_collation(info.database_id)
         self.from_items: list[FromItem] = []
+        self.table_columns: dict[int, tuple[int, int]] = {}
+        """Like `origins`, but it looks through views, and has only the columns of stored tables."""
         self.origins: dict[int, tuple[int, int]] = {}
-        """Maps a column id to (table id, column number from 1), which the RowDescription message reports."""
+        """Maps a column id to (relation's oid, column number from 1), which the RowDescription message reports.
+
+        The relation is the one that the statement names, which may be a view, a sequence or a system relation.
+        """
         self.domains: dict[int, int] = {}
         """Maps a column id to the id of the domain of its values or array elements, or to 0 if it has none."""
 

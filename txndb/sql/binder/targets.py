@@ -208,7 +208,11 @@ class DmlTarget:
 
         `proposed` is for the EXCLUDED row of ON CONFLICT, which has no system columns.
         """
-        scope = _scope(ast.Alias(alias), self.seen(cols).columns)
+        columns = self.seen(cols).columns
+        for number, (_, value) in enumerate(columns if self.views else (), 1):
+            if isinstance(value, Col):
+                self._st.origins[value.id] = (self.views[0].id, number)
+        scope = _scope(ast.Alias(alias), columns)
         scope.read_from(self._required_privileges[0])
         if not self.views and self.instead is None and not proposed:
             scope.columns += system_columns(
