@@ -37,7 +37,7 @@ from txndb.sqlstate import SqlState
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
 
-_CAST_NAMES: Final = {t.name: t for t in all_types() if t.category not in "PXA" and t.name != "interval"}
+_CAST_NAMES: Final = {t.name: t for t in all_types() if t.category not in "PXA"}
 _DISTINCT: Final = ("IS DISTINCT FROM", "IS NOT DISTINCT FROM")
 _ADD_CASTS: Final = "You might need to add explicit type casts."
 

@@ -36,7 +36,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Relation, Row, View
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.casts import all_casts
+from txndb.sql.types.casts import Coercion, all_casts, find_cast
 from txndb.sql.types.core import (
     ANY,
     ANYARRAY,
@@ -269,6 +269,31 @@ def _type_functions() -> Iterator[Function]:
     yield Function(0, "enum_send", (ANYENUM.oid,), BYTEA.oid)
 
 
+def _cast_extension(source: int, target: int) -> str:
+    return type_extension(target) or type_extension(source)
+
+
+def _listed_casts() -> list[tuple[int, int, Coercion, bool]]:
+    """Return the casts of pg_cast. As in PostgreSQL, it has none from int2vector and oidvector to arrays."""
+    return [cast for cast in all_casts() if not type_by_oid(cast[1]).element]
+
+
+def _cast_functions() -> Iterator[Function]:
+    """Yield a function for each cast that changes its value. It has the target type's name, as in `int4(1.5)`."""
+    for source, target, _, changes in _listed_casts():
+        if changes:
+            cast = find_cast(type_by_oid(source), type_by_oid(target))
+            assert cast is not None
+            yield Function(
+                0,
+                type_by_oid(target).name,
+                (source,),
+                target,
+                volatility=cast.volatility,
+                extension=_cast_extension(source, target),
+            )
+
+
 @lru_cache(maxsize=1)
 def _assigned_oids() -> dict[str, int]:
     """Read functions.tables, and return the fixed oid of each built-in function signature.
@@ -289,7 +314,7 @@ def function_oid(name: str, args: Iterable[int]) -> int:
 def number_functions(more: Iterable[Function] = ()) -> tuple[Function, ...]:
     """Return all built-in functions with their oids, ordered by signature."""
     found: dict[tuple[str, tuple[int, ...]], Function] = {}
-    for function in chain(_registered_functions(), more):
+    for function in chain(_registered_functions(), more, _cast_functions()):
         found.setdefault((function.name, function.args), function)
     names = {name for name, _ in found}
     for function in _type_functions():
@@ -498,26 +523,30 @@ def pg_operator(view: View) -> Iterator[Row]:
         }
 
 
-def pg_cast(view: View) -> Iterator[Row]:
-    """List the built-in casts.
+def numbered_casts() -> Iterator[tuple[str, Row]]:
+    """Yield the extension (or "") and the pg_cast row of each built-in cast.
 
     A cast's oid is a hash of its two types, or the next free oid after a collision. It stays below the oids of user
     objects, because pg_dump would otherwise dump the cast.
     """
     taken: set[int] = set()
-    unlisted = view.unlisted
-    for source, target, context, changes in sorted(all_casts()):
+    for source, target, context, changes in sorted(_listed_casts()):
         first = 1 + zlib.crc32(f"{source}::{target}".encode()) % _HASHED_OIDS.stop
         taken.add(oid := next(one for one in count(first) if one not in taken))
-        if unlisted & {type_extension(source), type_extension(target)}:
-            continue
-        yield {
+        row = {
             "oid": oid,
             "castsource": source,
             "casttarget": target,
+            "castfunc": function_oid(type_by_oid(target).name, (source,)) if changes else 0,
             "castcontext": context[0],
             "castmethod": "f" if changes else "b",
         }
+        yield _cast_extension(source, target), row
+
+
+def pg_cast(view: View) -> Iterator[Row]:
+    unlisted = view.unlisted
+    return (row for extension, row in numbered_casts() if extension not in unlisted)
 
 
 def pg_opclass(view: View) -> Iterator[Row]:

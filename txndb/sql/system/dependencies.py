@@ -21,7 +21,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.registry import OPERATORS
-from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, operator_oid
+from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, numbered_casts, operator_oid
 from txndb.sql.system.extensions import extension_oid
 from txndb.sql.system.objects import check_oid, default_oid, has_default
 from txndb.sql.system.relations import Row, View, catalog_oid
@@ -99,6 +99,7 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
     yield from (
         (one.extension, "pg_operator", operator_oid(one)) for found in OPERATORS.values() for one in found
     )
+    yield from ((extension, "pg_cast", row["oid"]) for extension, row in numbered_casts())
     yield from ((one.extension, "pg_opclass", one.oid) for one in CLASSES.values())
     for type_oid, class_oid in OPERATOR_CLASS_BY_TYPE.items():
         yield type_extension(type_oid), "pg_opclass", class_oid

@@ -33,7 +33,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.extensions import available_extensions
-from txndb.sql.system.lookup import is_visible
+from txndb.sql.system.lookup import is_visible, require_column
 from txndb.sql.system.objects import (
     BOUND_OF,
     DEFAULT_TABLESPACE,
@@ -120,6 +120,9 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
                 found[index.id] = (schema, index.name)
         for other in catalog.relations(database_id):
             found[other.id] = (names.get(other.schema_id, ""), other.name)
+        for type_ in catalog.types(database_id):
+            if type_.composite:
+                found[type_.id] = (names.get(type_.schema_id, ""), type_.name)
         catalog.derived[key] = found
     return found  # type: ignore[no-any-return]
 
@@ -231,9 +234,8 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     table = by_oid(context, oid)
     column = table.column(column_name) if isinstance(table, TableDesc) else None
     if column is None or column.hidden:
-        raise sql_error(
-            SqlState.UNDEFINED_COLUMN, f'column "{column_name}" of relation "{table_name}" does not exist'
-        )
+        require_column(context, oid, column_name)
+        return None
     sequence = context.catalog.by_id(column.sequence_id)
     if not isinstance(sequence, SequenceDesc):
         return None

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from txndb.datum import Datum
+from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.relations import Row
+from txndb.sqlstate import SqlState
+
+_SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 
 
 def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Row]:
@@ -27,6 +31,20 @@ def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Ro
         found = {tuple(row[name] for name in key) if key else row["oid"]: row for row in rows}
         context.catalog.derived[cache_key] = found
     return found  # type: ignore[no-any-return]
+
+
+def require_column(context: CatalogContext, oid: int, name: str) -> None:
+    """Raise 42703 unless a relation of any kind, such as a view or an index, has this column or system column."""
+    context.catalog.note((oid,))
+    relation = rows_by(context, "pg_class").get(oid, {})
+    if name in _SYSTEM_COLUMNS and relation.get("relkind") in ("r", "p", "m", "S"):
+        return
+    attribute = rows_by(context, "pg_attribute", "attrelid", "attname").get((oid, name))
+    if attribute is None or attribute["attisdropped"]:
+        raise sql_error(
+            SqlState.UNDEFINED_COLUMN,
+            f'column "{name}" of relation "{relation.get("relname", oid)}" does not exist',
+        )
 
 
 def namespace_name(context: CatalogContext, oid: int) -> str:

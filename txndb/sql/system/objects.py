@@ -299,6 +299,10 @@ def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterato
         yield {**row, "atthasdef": False, "attacl": None}
 
 
+_OF_QUERY: Final = {"attndims": 0}
+"""The columns of views and materialized views have no declared number of dimensions, even if they are arrays."""
+
+
 def pg_attribute(view: View) -> Iterator[Row]:
     """List the columns of user relations and of extensions' views, without hidden columns such as the row id.
 
@@ -315,6 +319,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
                 "attidentity": column.identity,
                 "attgenerated": "" if column.generated is None else "s",
                 "atthasmissing": column.missing is not None,
+                **(_OF_QUERY if table.query else {}),
                 **recorded(column),
             }
         yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
@@ -325,7 +330,8 @@ def pg_attribute(view: View) -> Iterator[Row]:
         *view.catalog.types(view.info.database_id),
     ]
     for shown in others:
-        yield from (_column(view, shown.id, column) for column in shown.columns)
+        undeclared = _OF_QUERY if isinstance(shown, ViewDesc) else {}
+        yield from ({**_column(view, shown.id, column), **undeclared} for column in shown.columns)
     for sequence in view.catalog.sequences(view.info.database_id):
         for number, (name, type_oid) in enumerate(
             (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1

@@ -19,6 +19,7 @@ from txndb.sql.catalog.names import CatalogNames, by_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.system.lookup import require_column
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
@@ -95,16 +96,20 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     return EXECUTE if kind == "function" else USAGE
 
 
-def _column_lists(found: Owned | str, column: Datum) -> list[AclItem] | None:
-    """Return the ACL items of one column, or of all columns if `column` is None."""
-    if not isinstance(found, TableDesc | ViewDesc):
-        return []
-    chosen = [one for one in found.columns if not one.hidden and column in (None, one.name, one.position + 1)]
+def _column_lists(
+    context: CatalogContext, given: Datum, found: Owned | str, column: Datum
+) -> list[AclItem] | None:
+    """Return the ACL items of one column, or of all columns if `column` is None. Return None for an unknown number.
+
+    `given` is the name or oid of the relation, and `found` is what `_find` returned for it.
+    """
+    columns = found.columns if isinstance(found, TableDesc | ViewDesc) else ()
+    chosen = [one for one in columns if not one.hidden and column in (None, one.name, one.position + 1)]
     if not chosen and isinstance(column, str):
-        raise sql_error(
-            SqlState.UNDEFINED_COLUMN, f'column "{column}" of relation "{found.name}" does not exist'
-        )
-    return [item for one in chosen for item in one.acl] if chosen or column is None else None
+        require_column(context, CatalogNames(context).oid_of("regclass", str(given)), column)
+    if columns and not chosen and isinstance(column, int):
+        return None
+    return [item for one in chosen for item in one.acl]
 
 
 def _has_privilege(kind: str, context: CatalogContext, *args: Datum) -> bool | None:
@@ -119,7 +124,8 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Datum) -> bool | N
         return None
     if kind == "sequence" and not isinstance(found, SequenceDesc):
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{getattr(found, "name", args[-2])}" is not a sequence')
-    items = _column_lists(found, args[-2] if kind == "column" else None) if of_columns else []
+    column = args[-2] if kind == "column" else None
+    items = _column_lists(context, args[-count], found, column) if of_columns else []
     if items is None:
         return None
 

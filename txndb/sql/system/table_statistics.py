@@ -186,6 +186,17 @@ def counter_functions() -> Iterator[CatalogFunction]:
     for action in ("analyze", "autoanalyze", "vacuum"):
         name = f"pg_stat_get_last_{action}_time"
         yield CatalogFunction(name, (OID,), TIMESTAMPTZ, partial(_last_time, action), reads_catalog=False)
+    # There is no autovacuum, as pg_stat_user_tables also shows.
+    yield CatalogFunction(
+        "pg_stat_get_last_autovacuum_time",
+        (OID,),
+        TIMESTAMPTZ,
+        lambda context, oid: None,
+        reads_catalog=False,
+    )
+    yield CatalogFunction(
+        "pg_stat_get_autovacuum_count", (OID,), INT8, lambda context, oid: 0, reads_catalog=False
+    )
     for name, field in _COUNTERS.items():
         yield CatalogFunction(
             f"pg_stat_get_{name}", (OID,), INT8, partial(_counter, field), reads_catalog=False

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from txndb.sql.binder.restorer import Restorer
+from txndb.sql.catalog.dependencies import edges_of
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
@@ -17,14 +18,24 @@ _COMPUTED: Final = (0, 0)
 
 
 def rule_action(catalog: Catalog, view: TableDesc | ViewDesc) -> str:
-    """Return a query tree in PostgreSQL's notation that has only the target list, with each column's origin."""
+    """Return a query tree in PostgreSQL's notation that has only a range table and a target list.
+
+    The range table lists all relations that the view reads, and the target list gives each column's origin.
+    """
     assert view.query is not None
     columns = _of_query(catalog, Restorer(catalog, None).syntax(view.query), {}) if view.query.tree else []
     entries = " ".join(
         f"{{TARGETENTRY :resno {number} :resorigtbl {oid} :resorigcol {attnum} :resjunk false}}"
         for number, (_, (oid, attnum)) in enumerate(columns, 1)
     )
-    return f"({{QUERY :commandType 1 :targetList ({entries})}})"
+    used_ids = sorted({target.object_id for source, target, _ in edges_of(view) if source.part == "rule"})
+    relations = " ".join(
+        f"{{RANGETBLENTRY :rtekind 0 :relid {oid}}}"
+        for oid in used_ids
+        if isinstance(catalog.descriptors.get(oid), TableDesc | ViewDesc)
+    )
+    range_table = f"({relations})" if relations else "<>"
+    return f"({{QUERY :commandType 1 :rtable {range_table} :targetList ({entries})}})"
 
 
 def _of_query(catalog: Catalog, query: ast.QueryBody, ctes: Mapping[str, Columns]) -> Columns:
