@@ -11,7 +11,7 @@ from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
-from txndb.sql.types.representations import decode_text
+from txndb.sql.types.encodings import Decoder, Encoding, encode, find_encoding
 from txndb.sql.types.text import patterns, strings
 from txndb.sqlstate import SqlState
 
@@ -40,19 +40,30 @@ def _set_bit(value: bytes, index: int, bit: int) -> bytes:
     return _set_byte(value, at // 8, old | 1 << at % 8 if bit else old & ~(1 << at % 8))
 
 
-def _require_utf8(encoding: str) -> None:
-    if encoding.upper().replace("-", "").replace("_", "") not in ("UTF8", "UNICODE"):
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'encoding "{encoding}" is not supported')
+def _encoding(name: str, role: str) -> Encoding:
+    """Look up the encoding of a conversion. `role` is "source" or "destination"."""
+    encoding = find_encoding(name)
+    if encoding is None:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {role} encoding name "{name}"')
+    if not encoding.codec:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'encoding "{name}" is not supported')
+    return encoding
 
 
 def _convert_from(value: bytes, encoding: str) -> str:
-    _require_utf8(encoding)
-    return decode_text(value)
+    decoder = Decoder(_encoding(encoding, "source"))
+    text = decoder.feed(value, last=True)
+    if decoder.error is not None:
+        raise decoder.error
+    return text
 
 
 def _convert_to(value: str, encoding: str) -> bytes:
-    _require_utf8(encoding)
-    return value.encode()
+    return encode(value, _encoding(encoding, "destination"))
+
+
+def _convert(value: bytes, source: str, destination: str) -> bytes:
+    return _convert_to(_convert_from(value, source), destination)
 
 
 def digest(algorithm: str, data: bytes) -> bytes:
@@ -80,6 +91,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("set_bit", (BYTEA, INT8, INT4), BYTEA, _set_bit),
     Function("encode", (BYTEA, TEXT), TEXT, strings.encode),
     Function("decode", (TEXT, TEXT), BYTEA, strings.decode),
+    Function("convert", (BYTEA, NAME, NAME), BYTEA, _convert),
     Function("convert_from", (BYTEA, NAME), TEXT, _convert_from),
     Function("convert_to", (TEXT, NAME), BYTEA, _convert_to),
     Function("md5", (TEXT,), TEXT, lambda value: digest("md5", value.encode()).hex()),

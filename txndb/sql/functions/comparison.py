@@ -48,6 +48,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import record_key, sort_key
+from txndb.sql.types.representations import strip_blanks
 
 Test = Callable[[Datum, Datum], bool]
 
@@ -117,6 +118,14 @@ def _operators(symbol: str, word: str) -> Iterator[Operator]:
     yield from _with_timestamptz(symbol, test, TIMESTAMP, arithmetic.timestamp_as_timestamptz)
 
 
+def _pattern_operators() -> Iterator[Operator]:
+    """Yield `~<~` and its relatives, which compare text by code point whatever its collation."""
+    for symbol in ("<", "<=", ">", ">="):
+        test = getattr(op, WORDS[symbol])
+        yield Operator(f"~{symbol}~", (TEXT, TEXT), BOOL, test)
+        yield Operator(f"~{symbol}~", (BPCHAR, BPCHAR), BOOL, _keyed(test, strip_blanks, strip_blanks))
+
+
 def _count_nulls(*values: Datum) -> int:
     return sum(value is None for value in values)
 
@@ -124,6 +133,7 @@ def _count_nulls(*values: Datum) -> int:
 OPERATORS: Final = [one for symbol, word in WORDS.items() for one in _operators(symbol, word)]
 BUILTINS: Final[tuple[Builtin, ...]] = (
     *OPERATORS,
+    *_pattern_operators(),
     Function("num_nulls", (), INT4, _count_nulls, variadic=ANY, strict=False),
     Function("num_nonnulls", (), INT4, lambda *v: len(v) - _count_nulls(*v), variadic=ANY, strict=False),
     Function(

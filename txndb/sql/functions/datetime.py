@@ -104,6 +104,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _now("current_time", (INT4,), TIMETZ, clock.current_time, optional=1),
     _now("localtime", (INT4,), TIME, clock.local_time, optional=1),
     Function("clock_timestamp", (), TIMESTAMPTZ, fns.clock_now, needs="clock"),
+    Function("timeofday", (), TEXT, templates.time_of_day, needs="clock"),
     Function("date_trunc", (TEXT, TIMESTAMP), TIMESTAMP, fns.date_trunc),
     _zoned("date_trunc", (TEXT, TIMESTAMPTZ), TIMESTAMPTZ, fns.date_trunc_tz),
     Function("date_trunc", (TEXT, TIMESTAMPTZ, TEXT), TIMESTAMPTZ, fns.date_trunc_in_zone),

@@ -12,9 +12,10 @@ from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.arithmetic import range_checked
 from txndb.sql.functions.definition import Builtin, Function, Implementation
+from txndb.sql.functions.seeded_random import set_seed
 from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mod
 from txndb.sql.types.casts import int4_of
-from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC
+from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, VOID
 from txndb.sql.types.numeric import decimals, numericmath
 from txndb.sqlstate import SqlState
 
@@ -183,6 +184,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("radians", (FLOAT8,), FLOAT8, lambda value: float_mul(value, _DEGREE)),
     Function("pi", (), FLOAT8, lambda: math.pi),
     Function("random", (), FLOAT8, lambda ctx: ctx.random(), needs="rand"),
+    Function("setseed", (FLOAT8,), VOID, set_seed, needs="rand"),
     *(Function("abs", (t,), t, range_checked(abs, t)) for t in (INT2, INT4, INT8)),
     *(Function("mod", (t, t), t, int_mod, source="int_mod({0}, {1})") for t in (INT2, INT4, INT8)),
     *(Function("gcd", (t, t), t, range_checked(math.gcd, t)) for t in (INT4, INT8)),

@@ -250,6 +250,11 @@ def timestamptz_to_char(ctx: EvalContext, stamp_us: int, template: str) -> str |
     return _render(template, _Moment(calendar.fields_of(local), local // DAY_US, ctx.zone, stamp_us))
 
 
+def time_of_day(ctx: EvalContext) -> str | None:
+    """timeofday(): the clock's time in the session's zone, in a form that does not depend on DateStyle."""
+    return timestamptz_to_char(ctx, ctx.clock_us(), "Dy Mon DD HH24:MI:SS.US YYYY TZ")
+
+
 def interval_to_char(span: Interval, template: str) -> str | None:
     """Implement `to_char(interval, text)`. Fields are not normalized, so HH24 shows 30 for an interval of 30 hours."""
     if not template:
