@@ -49,6 +49,12 @@ def test_libpq_connection_string_is_parsed_like_the_equivalent_url():
         ("Host=a;Password=sesame", "lower-case keywords"),
         ("localhost:7432", "txndb://localhost:7432"),
         ("[::1]:7432/shop", "address of a server"),
+        ("127.0.0.1:7432/my-db", "address of a server"),
+        ("a:7432,b:7432/", "address of a server"),
+        ("root:sesame@db:7432/shop", "address of a server"),
+        ("db:7432/shop?password=sesame", "address of a server"),
+        ("search_path=shop host=db password='sesame", "expected keyword=value"),
+        ("postgresql+psycopg://root:sesame@db/shop", "invalid connection target"),
     ],
 )
 def test_mistyped_server_address_is_rejected_instead_of_opened_as_a_data_directory(target, message):

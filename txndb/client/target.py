@@ -22,8 +22,10 @@ CONNECT_TIMEOUT_S: Final = 10.0
 _PORT_MAX: Final = 65535
 _SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
 _LIBPQ_PORT: Final = 5432
-_FIRST_KEYWORDS: Final = KEYWORDS | {"application_name", "client_encoding", "options", "database"}
-HOST_AND_PORT: Final = re.compile(r"(?:[\w.-]+|\[[0-9a-fA-F:]+\]):\d+(?:/\w+)?$")
+_KNOWN_KEYWORDS: Final = KEYWORDS | {"application_name", "client_encoding", "options", "database"}
+_ADDRESS: Final = r"(?:[\w.-]++|\[[0-9a-fA-F:]++\]):\d++"
+HOST_AND_PORT: Final = re.compile(rf"(?:[^/@]++@)?{_ADDRESS}(?:,{_ADDRESS})*+(?:/[^/?]*+)?(?:\?.*+)?$")
+"""Matches a URL that lacks only its scheme."""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -70,19 +72,19 @@ def parse_target(target: str | os.PathLike[str] | None) -> Target:
             return _parse_url(text[len(scheme) :], scheme)
     if not os.path.isdir(os.path.join(text, "engine")):
         if isinstance(target, str):
-            keyword, equals, _ = text.partition("=")
-            if equals and keyword.strip().lower() in _FIRST_KEYWORDS:
+            if _is_keyword_string(text):
                 return _parse_keywords(text)
             if HOST_AND_PORT.match(text):
+                shown = _without_secrets(text)
                 raise InterfaceError(
-                    f"{text!r} looks like the address of a server: "
-                    f'write "txndb://{text}" for the server, or "./{text}" for a directory'
+                    f"{shown!r} looks like the address of a server: "
+                    f'write "txndb://{shown}" for the server, or "./{shown}" for a directory'
                 )
         with suppress(ValueError):  # An invalid character is reported below.
             text = os.path.expanduser(text)
     if "://" in text:
         raise InterfaceError(
-            f"invalid connection target {text!r}: use txndb://host:port/database or a directory"
+            f"invalid connection target {_without_secrets(text)!r}: use txndb://host:port/database or a directory"
         )
     try:
         return Target(path=os.path.realpath(text))
@@ -90,12 +92,28 @@ def parse_target(target: str | os.PathLike[str] | None) -> Target:
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
 
 
+def _is_keyword_string(text: str) -> bool:
+    """Return whether the text begins with `name=`, and sets one of libpq's parameters somewhere."""
+    *before_signs, _ = text.split("=")
+    names = [part.split()[-1].lower() for part in before_signs if part.strip()]
+    is_assignment = bool(names) and before_signs[0].strip().replace(".", "_").isidentifier()
+    return is_assignment and not _KNOWN_KEYWORDS.isdisjoint(names)
+
+
+def _without_secrets(url: str) -> str:
+    """Return a URL for an error message, with its login and its parameters left out."""
+    scheme, separator, rest = url.partition("://") if "://" in url else ("", "", url)
+    _, at, location = rest.rpartition("@")
+    address, question_mark, _ = location.partition("?")
+    return f"{scheme}{separator}{'...@' if at else ''}{address}{'?...' if question_mark else ''}"
+
+
 def _parse_keywords(text: str) -> Target:
     try:
         pairs = parse_keyword_string(text)
     except ValueError as error:
         raise InterfaceError(f"invalid connection string: {error}") from None
-    if any(name != name.lower() and name.lower() in _FIRST_KEYWORDS for name, _ in pairs):
+    if any(name != name.lower() and name.lower() in _KNOWN_KEYWORDS for name, _ in pairs):
         raise InterfaceError(
             "invalid connection string: write lower-case keywords, and separate them by spaces"
         )
