@@ -19,9 +19,12 @@ def test_pg_stat_database_counts_the_sessions_and_transactions_of_all_nodes():
         world.execute(second, f"SELECT k FROM item WHERE k = {key}")
     world.execute(second, "BEGIN", "DELETE FROM item WHERE k = 0", "SELECT count(*) FROM item", "COMMIT")
     world.execute(second, "BEGIN", "DELETE FROM item", "ROLLBACK")
+    world.execute(second, "BEGIN", "SET TRANSACTION READ ONLY", "SELECT 1", "COMMIT")
+    world.execute(second, "WITH none AS (DELETE FROM item WHERE k < 0) SELECT 1")
+    world.execute(second, "DECLARE held CURSOR WITH HOLD FOR SELECT 1", "FETCH 1 FROM held", "CLOSE held")
     with pytest.raises(TxndbError):
         world.execute(first, "INSERT INTO item VALUES (1)")
-    assert world.at(1, COUNTERS) == [(2, commits + 11, rollbacks + 2)]
+    assert world.at(1, COUNTERS) == [(2, commits + 14, rollbacks + 2)]
     world.wait(15)  # The nodes exchange their counts of rows.
     rows = "SELECT tup_inserted, tup_updated, tup_deleted FROM pg_stat_database WHERE datname = 'shop'"
     assert world.at(1, rows) == [(5, 0, 1)]

@@ -16,9 +16,9 @@ def _descriptions() -> dict[str, str]:
 
 @cache
 def describe_setting(name: str) -> str:
-    """Return what a setting does or, if it is accepted without effect, what happens instead."""
+    """Return what a setting does, or that it is accepted without effect."""
     declaration = setting_declaration(name)
     if declaration is None:
         return _descriptions()[name]
-    extent = "in part" if "what" in declaration else "entirely"
-    return f"This setting is {extent} without effect. {declaration['instead']}"
+    effect = "only part of its usual effect" if "what" in declaration else "no effect"
+    return f"txndb accepts this setting for compatibility with PostgreSQL, but it has {effect}."

@@ -11,6 +11,7 @@ from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
@@ -87,7 +88,7 @@ async def show_setting(
     parameters = FunctionParameters(session.transactions)
     if node.name == "all":
         rows: list[tuple[Datum, ...]] = [
-            (one.name, parameters.show(key), "") for key, one in SETTINGS.items()
+            (one.name, parameters.show(key), describe_setting(one.name)) for key, one in SETTINGS.items()
         ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
     value = parameters.show(node.name)

@@ -549,7 +549,8 @@ class Block:
             return check_error
         return error
 
-    def _count_commit(self) -> None:
+    def count_commit(self) -> None:
+        """Count the transaction as committed in pg_stat_database, unless it has been counted."""
         if self.counts is not None:
             self.counts.commits += 1
             self.counts = None
@@ -602,7 +603,7 @@ class Block:
                 await self.txn.commit()
                 self.services.statements.commit_wait_us += self.txn.commit_wait_us
                 self._commit_statistics()
-            self._count_commit()
+            self.count_commit()
         except OutcomeUnknownError:
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
@@ -632,7 +633,7 @@ class Block:
 
     async def end_snapshot(self) -> None:
         """End the snapshot of a single query that has succeeded. It has nothing to commit."""
-        self._count_commit()
+        self.count_commit()
         self.release()
         self.apply_notifies()
         await self.released()

@@ -122,6 +122,7 @@ async def _replace_block(transactions: Transactions, block: Block, new_block: Bl
     new_block.start_settings = block.start_settings
     new_block.seen_s = block.seen_s
     transactions.current = new_block
+    block.counts = None  # To the client, both are one transaction.
     await block.rollback()
     await _load_historical_catalog(new_block)
 

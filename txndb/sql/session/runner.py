@@ -117,6 +117,7 @@ class QueryRunner:
                     raise _as_of_in_block_error(as_of)
                 return await self._run_as_of(as_of, source, params, destination, executable)
             if not executable.read_only and owns_block and block.txn is None and not context.reads_only:
+                block.counts = None  # Only the read-write transaction counts in the statistics.
                 raise _NeedsWriteTransactionError
         columns = check_described_columns(executable, source)
         source.plan = executable.plan

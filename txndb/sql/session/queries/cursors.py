@@ -217,6 +217,7 @@ class Cursor(msgspec.Struct, eq=False):
         if isinstance(stream, AsyncGenerator):
             await stream.aclose()
         if self.persisted and stream is not None:
+            self.block.count_commit()
             self.block.release()  # the cursor owns this snapshot
 
 
