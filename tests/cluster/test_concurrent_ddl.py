@@ -3,7 +3,6 @@
 from functools import partial
 
 import pytest
-from msgspec.structs import replace
 
 from tests.support.cluster.lease_world import leased
 from txndb.errors import TxndbError
@@ -31,9 +30,7 @@ def sqlstate_of(world, task):
 
 
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
-def test_transactions_that_index_one_table_all_commit_however_long_the_first_takes(world, isolation):
-    for node in map(world.node, (1, 2, 3)):
-        node.limits = replace(node.limits, lock_wait_us=2_000_000)
+def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(world, isolation):
     older, holder, younger = (world.connect(number) for number in (1, 2, 3))
     for session in (older, holder, younger):
         world.execute(session, f"BEGIN ISOLATION LEVEL {isolation}")
@@ -43,7 +40,7 @@ def test_transactions_that_index_one_table_all_commit_however_long_the_first_tak
         start_statements(world, older, "CREATE UNIQUE INDEX a ON t (v, k)", "COMMIT"),
         start_statements(world, younger, "CREATE INDEX c ON t ((v + 1))", "COMMIT"),
     ]
-    world.wait(5)  # This is longer than the deadlock timeout and the nodes' limit on lock waits.
+    world.wait(5)  # This is longer than the deadlock timeout.
     assert not any(task.done() for task in waiting)
     world.execute(holder, "COMMIT")
     for task in waiting:
@@ -76,12 +73,36 @@ def test_create_index_in_an_older_user_of_the_table_does_not_deadlock_with_a_com
     assert world.at(3, INDEX_NAMES) == [("a",)]
 
 
-def test_role_that_does_not_own_a_table_cannot_block_its_index_builds(world):
+def test_create_index_if_not_exists_that_is_skipped_blocks_no_other_create_index(world):
+    statement = "CREATE INDEX IF NOT EXISTS a ON t (v)"
+    late, builder, waiter, skipper = (world.connect(number) for number in (1, 1, 2, 3))
+    world.execute(late, "BEGIN")
+    world.execute(builder, "BEGIN", statement)
+    waiting = start_statements(world, waiter, "BEGIN", statement)
+    world.wait(0.5)
+    world.execute(builder, "COMMIT")
+    world.finish(waiting)
+    world.execute(skipper, "BEGIN", statement)
+    world.finish(start_statements(world, late, statement, "CREATE INDEX b ON t (v)", "COMMIT"), bound_s=0.5)
+    assert world.at(1, INDEX_NAMES) == [("a",), ("b",)]
+
+
+def test_autocommit_create_index_shows_which_session_it_waits_for(world):
+    holder = world.connect(2)
+    holder_pid = world.execute(holder, "BEGIN", "CREATE INDEX a ON t (v)", "SELECT pg_backend_pid()")
+    waiting = start_statements(world, world.connect(3), "CREATE INDEX b ON t (v)")
+    world.wait(0.5)
+    assert world.at(1, "SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity") == holder_pid
+    world.execute(holder, "COMMIT")
+    world.finish(waiting)
+
+
+def test_role_that_does_not_own_a_table_is_refused_without_queueing_behind_its_index_builds(world):
     stranger = world.connect(1)
-    world.execute(stranger, "CREATE ROLE stranger", "SET ROLE stranger", "BEGIN", "SAVEPOINT s")
-    assert sqlstate_of(world, start_statements(world, stranger, "CREATE INDEX b ON t (v)")) == "42501"
-    building = start_statements(world, world.connect(2), "BEGIN", "CREATE INDEX a ON t (v)")
-    world.finish(building, bound_s=1)
+    world.execute(stranger, "CREATE ROLE stranger", "SET ROLE stranger", "BEGIN")
+    world.execute(world.connect(2), "BEGIN", "CREATE INDEX a ON t (v)")
+    refused = start_statements(world, stranger, "CREATE INDEX b ON t (v)")
+    assert sqlstate_of(world, refused) == "42501"
 
 
 def test_older_transactions_do_not_abort_unrelated_ddl_that_is_committing(world):

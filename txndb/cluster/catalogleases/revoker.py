@@ -23,6 +23,7 @@ from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
 from txndb.ids import NodeId, Timestamp, make_timestamp
+from txndb.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import write_set
@@ -55,6 +56,8 @@ class Revoker:
         revocation = self._new_revocation(ddl, lease)
         since_us = node.env.time.monotonic_us()
         self.waiting.add(ddl.age)
+        # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
+        ddl.waits.grace_us = min(ddl.waits.grace_us, DEADLOCK_TIMEOUT_US)
         try:
             await revocation.wait_for_older_users(since_us)
             version = await raise_version(ddl)

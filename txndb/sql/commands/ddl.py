@@ -107,7 +107,7 @@ async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
     if isinstance(node, ast.CreateIndex):
-        await wait_for_other_index_builds(session, block, node.table)
+        await wait_for_other_index_builds(session, block, node)
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c = await context()
     fired = None

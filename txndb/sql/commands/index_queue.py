@@ -11,7 +11,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.store import descriptor_key
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.parse import ast
 from txndb.sql.session.block import Block
@@ -20,24 +23,34 @@ from txndb.sql.session.session import Session
 ENDLESS_GRACE_US: Final = 365 * 86_400_000_000
 
 
-async def wait_for_other_index_builds(session: Session, block: Block, table_name: ast.Name) -> None:
-    """Wait until no other open transaction has run CREATE INDEX on this table, and make later ones wait."""
-    txn = block.write_txn("CREATE INDEX")
-    info = session.context.info
-    catalog = (await block.current_catalog()).tracking(None)
-    table = maybe_table(catalog, info, table_name)
-    if table is None or not info.acl_checker(catalog).owns(table):
-        return  # The statement itself reports the error.
-    waits = txn.waits
-    waits.no_wound = False  # Deadlocks of DDL are broken by age, at both isolation levels.
-    grace_us = waits.grace_us
-    timeout_us = waits.timeout_us
-    if not (block.has_used_catalog or session.context.locks.held()):
-        # The holder cannot be waiting for this transaction, and a build may take longer than any default limit.
-        waits.grace_us = ENDLESS_GRACE_US
-        waits.timeout_us = block.lock_wait_us
+async def wait_for_other_index_builds(session: Session, block: Block, node: ast.CreateIndex) -> None:
+    """Wait until no other open transaction has created an index on this table, and make later ones wait."""
+    if block.savepoints:
+        return  # ROLLBACK TO would keep a shared lock, which would block others for nothing.
+    can_be_waited_for = block.has_used_catalog or bool(session.context.locks.held())
+    context = await ddl_context(session, block, "CREATE INDEX")
+    table = _table_to_change(context, node)
+    if table is None:
+        return
+    txn = context.txn
+    lock_mark = txn.lock_mark()
+    grace_us = txn.waits.grace_us
+    if not can_be_waited_for:
+        txn.waits.grace_us = ENDLESS_GRACE_US  # There can be no deadlock, so a younger build may finish.
     try:
         await txn.lock([descriptor_key(table.id)])
     finally:
-        waits.grace_us = grace_us
-        waits.timeout_us = timeout_us
+        txn.waits.grace_us = grace_us
+    if _table_to_change(await ddl_context(session, block, "CREATE INDEX"), node) is None:
+        await txn.release_unused_locks(lock_mark)
+
+
+def _table_to_change(context: DdlContext, node: ast.CreateIndex) -> TableDesc | None:
+    """Return the table, without adding it to the read set, or None if the statement will fail or be skipped."""
+    catalog = context.catalog.tracking(None)
+    table = maybe_table(catalog, context.info, node.table)
+    if table is None or not context.info.acl_checker(catalog).owns(table):
+        return None
+    if node.name is not None and catalog.name_taken(table.database_id, table.schema_id, node.name):
+        return None
+    return table
