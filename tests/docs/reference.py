@@ -41,7 +41,7 @@ SUBJECTS = {
     "Access privileges": "acl",
     "Aggregates": "aggregates statistics ordered_sets",
     "Window functions": "window",
-    "Other functions": "extensions uuids",
+    "Other functions": "extensions hashes uuids",
 }
 CATEGORIES = {
     "N": "number",
