@@ -325,6 +325,9 @@ class CatalogNames:
             index = context.catalog.index(context.info.database_id, parts[-1], found.id)
             if index is not None:
                 return index[1].id
+            type_ = context.catalog.type(context.info.database_id, parts[-1], found.id)
+            if type_ is not None and type_.composite:
+                return type_.id
         if (member := member_relation(context, parts)) is not None:
             return member.oid
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{text}" does not exist')

@@ -109,6 +109,15 @@ class _TableBuilder:
         )
 
 
+def numbered_apart(names: list[str]) -> list[str]:
+    """Return the names of an index's columns for use in the index's name, with a number added to each repeat."""
+    distinct: list[str] = []
+    for name in names:
+        candidates = (f"{name}{number or ''}" for number in range(len(names)))
+        distinct.append(next(candidate for candidate in candidates if candidate not in distinct))
+    return distinct
+
+
 def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
     """Generate a relation name as PostgreSQL does: table_column_suffix, with a number if that is taken."""
     here = c.info.database_id
@@ -417,9 +426,9 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
         return
     for index in source.named_indexes:
         primary = index is source.primary
-        names = [source.column_at(position).name for position in index.columns]
+        names = [source.column_at(position).name for position in (*index.columns, *index.include)]
         suffix = "pkey" if primary else "key" if index.constraint else "idx"
-        parts = [table.name] if primary else [table.name, *names]
+        parts = [table.name] if primary else [table.name, *numbered_apart(names)]
         made = replace(
             index,
             id=next(table.ids),

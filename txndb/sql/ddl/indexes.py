@@ -21,7 +21,7 @@ from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_versio
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.centroids import with_centroids
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import choose_name, is_storable, stored_since
+from txndb.sql.ddl.create import choose_name, is_storable, numbered_apart, stored_since
 from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
@@ -190,8 +190,7 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
         if position in positions:
             raise FeatureNotSupportedError("a column appears twice in the index", position=element.pos)
         positions.append(position)
-        same = sum(known.rstrip("0123456789") == name for known in names)
-        names.append(f"{name}{same or ''}")
+        names.append(name)
     where = -1
     if node.where is not None:
         bound = bind_index_expression(c.statement(), old, node.where, "index predicates")
@@ -202,7 +201,10 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
     classes = _classes(c, node.method, [element.opclass for element in node.elements], table, positions)
     return table, IndexDesc(
         0,
-        node.name or choose_name(c, table.schema_id, [table.name, *names], "idx", set()),
+        node.name
+        or choose_name(
+            c, table.schema_id, [table.name, *numbered_apart([*names, *node.include])], "idx", set()
+        ),
         tuple(positions),
         tuple(element.descending for element in node.elements),
         node.unique,

@@ -54,6 +54,10 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     query = define_query(st, node.query)
     plan, names = QueryBinder(st).bind_query(restore(c.catalog, query), Scope())
     columns = _columns(c, names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
+    columns = [
+        replace(column, domain_id=st.domains.get(output.id, 0))
+        for column, output in zip(columns, plan.columns, strict=True)
+    ]
     schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
