@@ -25,7 +25,8 @@ _BUFFER_COUNTERS: Final = (
 def pg_stat_database(view: View) -> Iterator[Row]:
     """List the databases, with the transactions that all nodes have run since they started.
 
-    Statements that need no transaction, such as SET, are not counted. The row counters are the sums over a database's present tables.
+    Statements that need no transaction, such as SET, are not counted. The row counters are the sums over a
+    database's present tables.
     """
     backend = view.info.backend
     reports = wait(backend.statements.reports())
