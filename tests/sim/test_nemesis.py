@@ -95,7 +95,8 @@ def undisturbed() -> tuple[WorldOptions, str]:
     """The options of a simulation without faults, and the hash of that simulation's network traffic."""
     options = draw_options(3, faults="none", workload="unique-ids", nodes=3, seconds=1.5, sql=True)
     clock = msgspec.structs.replace(options.clock, error_bound_us=10_000, elsewhere_us=20_000)
-    raft = RaftOptions(**SHORT_LOGS)  # Short logs fill up after a few entries, so the engine syncs often.
+    # Short logs fill up after a few entries, so the engine syncs often. A larger reserve is slow to write.
+    raft = RaftOptions(**SHORT_LOGS, reserve_bytes=1 << 20)
     options = msgspec.structs.replace(options, clock=clock, raft=raft, clients=4, fault_lasts_us=500_000)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("txndb.sim.world.Trace", _OnlyFrames)

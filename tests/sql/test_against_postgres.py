@@ -24,7 +24,7 @@ SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with LocalCluster(tmp_path_factory.mktemp("against"), 1) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("against"), 1, ["--store=memory"]) as cluster:
         yield cluster.nodes[0].url
 
 
