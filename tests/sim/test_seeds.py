@@ -41,6 +41,10 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
     assert report.ok, report.violation
 
 
+def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept() -> None:
+    _check(Request(seconds=6.0), 410)
+
+
 def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -35,7 +35,10 @@ from txndb.sim.watchers.promises import WatchedReplica
 _LOOK_US: Final = 1_000
 _LOOKS_US: Final = 3_000_000
 
-_SHORT_LIMITS: Final = NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000, job_claim_us=2_000_000)
+SHORT_VERSIONS_US: Final = 3_000_000
+_SHORT_LIMITS: Final = NodeLimits(
+    versions_us=SHORT_VERSIONS_US, backup_hold_us=6_000_000, job_claim_us=2_000_000
+)
 
 
 class PagingReplica(WatchedReplica):

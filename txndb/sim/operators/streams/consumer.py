@@ -17,6 +17,7 @@ from txndb.errors import TxndbError
 from txndb.pgwire.replication import Keepalive, StatusUpdate, parse_publisher_message
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import SHORT_VERSIONS_US
 from txndb.sim.operators.streams.bank import TIMEOUT_US, Bank
 from txndb.sim.operators.streams.mirror import Change, Decoder, Mirror, StreamViolationError, Tables, require
 from txndb.sim.replication_link import ReplicationLink
@@ -124,9 +125,17 @@ class StreamActor:
     async def _copy(self, link: ReplicationLink) -> None:
         self._slot_count += 1
         await link.sql.execute("BEGIN READ ONLY")
-        created = await link.command(
-            f"CREATE_REPLICATION_SLOT s{self._slot_count} LOGICAL pgoutput USE_SNAPSHOT"
-        )
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        try:
+            created = await link.command(
+                f"CREATE_REPLICATION_SLOT s{self._slot_count} LOGICAL pgoutput USE_SNAPSHOT"
+            )
+        except TxndbError as error:
+            # A slot protects nothing until it commits, which faults can delay beyond the versions' short lifetime.
+            if error.code == SqlState.SNAPSHOT_TOO_OLD and loop.time() - began_s > SHORT_VERSIONS_US / 1e6:
+                return
+            raise
         self._mirror = Mirror(await link.sql.run(_read_tables))
         self._position = self._confirmed = parse_lsn(created.rows[0][1])
         self._bank.is_recording = True
