@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from txndb.client import Error
+from txndb.sim.broken import without
 from txndb.sql.commands.subscriptions import table_copy
 from txndb.sql.jobs import claims
 from txndb.testing.world import SimulatedCluster
@@ -134,6 +135,23 @@ def test_disabling_a_subscription_does_not_wait_for_its_blocked_transaction(pair
         pair.sub("SET lock_timeout = 100; ALTER SUBSCRIPTION s DISABLE")
     pair.world.wait(2)
     assert pair.sub("TABLE t") == []
+
+
+@pytest.mark.parametrize(("disabled_rules", "rows"), [(set(), []), ({"X19"}, [(1, 1)])])
+def test_x19_job_that_has_not_heard_of_disable_cannot_commit_its_transaction(
+    pair, monkeypatch, disabled_rules, rows
+):
+    """A job on another node learns of DISABLE only later. The second case shows the harm without rule X19."""
+    monkeypatch.setattr("txndb.sql.jobs.claims.JobRegistry.restart", lambda self, number: None)
+    pair.subscribe()
+    with without(disabled_rules):
+        with closing(pair.world.connect()) as holder:
+            holder.execute("INSERT INTO t VALUES (1, 0)")
+            pair.pub("INSERT INTO t VALUES (1, 1)")
+            pair.until("held_back_by = 'locking rows of table public.t'")
+            pair.sub("ALTER SUBSCRIPTION s DISABLE")
+        pair.world.wait(2)
+    assert pair.sub("TABLE t") == rows
 
 
 def test_replicated_truncate_keeps_the_rows_of_a_referencing_table_that_was_copied_later(pair):
