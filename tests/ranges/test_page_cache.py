@@ -43,7 +43,9 @@ def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
     script = start_range()
     holder, state = script.at.leaseholder, script.at.state
     monkeypatch.setattr(
-        holder._reader, "_compile", lambda program: mvcc.ScanReducer(_concatenating_reducer, 4)
+        holder._reader,
+        "_compile",
+        lambda program: mvcc.ScanReducer(_concatenating_reducer, 4, has_fixed_spans=seed % 2 == 1),
     )
     monkeypatch.setattr(holder._reader, "_lru", lru := PageLru(4000))
     keys = [b"k%02d" % number for number in range(40)]
@@ -74,6 +76,18 @@ def _check_invariants(pages: PageCache, lru: PageLru) -> None:
     assert sorted(page.start for page in lru.pages) == pages.starts
     ends = sorted((page.start, page.end) for page in lru.pages)
     assert all(one[1] <= other[0] for one, other in itertools.pairwise(ends))
+
+
+def test_fixed_span_replaces_the_pages_that_cross_its_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = start_range()
+    reader = script.at.leaseholder._reader
+    reducer = mvcc.ScanReducer(_concatenating_reducer, has_fixed_spans=True)
+    monkeypatch.setattr(reader, "_compile", lambda program: reducer)
+    pages = script.at.state.pages
+    for start, end in ((b"a", b"c"), (b"c", b"e"), (b"e", b"g")):
+        pages.keep(start, end, stamp(1), join_rows([]), PageLru())
+    reader.page(api.SnapshotScan(stamp(2), b"b", b"d", 0, reverse=False, program=b"digest"), stamp(2))
+    assert pages.starts == [b"b", b"e"]
 
 
 def test_least_recently_used_page_is_evicted_first() -> None:

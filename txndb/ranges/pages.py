@@ -136,6 +136,12 @@ class PageCache:
         del self._pages[page.start]
         page.lru.remove(page)
 
+    def evict_across(self, key: bytes) -> None:
+        """Evict the page that has keys on both sides of `key`, so that new pages can begin and end there."""
+        page = self._last_before(key)
+        if page is not None and page.end > key:
+            self.remove(page)
+
     def on_writes(self, lowest: bytes, highest: bytes) -> None:
         """Invalidate the pages from `lowest` to `highest`, after a write of many keys between them."""
         if not self.starts:

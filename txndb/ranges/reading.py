@@ -120,7 +120,7 @@ class ReplicaReader:
         examined = 0
         read = self._last_page if reverse else self._first_page
         while True:
-            page = read(scanner, start, end, at, reducer.rows_max)
+            page = read(scanner, start, end, at, reducer)
             newest = max(newest, Timestamp(page.newest))
             examined += PAGE_ROWS_MAX
             try:
@@ -139,20 +139,27 @@ class ReplicaReader:
                 return mvcc.ScanPage([(b"", answer())], newest, end if reverse else start, examined)
 
     def _first_page(
-        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, rows_max: int
+        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, reducer: mvcc.ScanReducer
     ) -> Page | mvcc.JoinedPage:
         cache = self.state.pages
+        rows_max = reducer.rows_max
         is_cacheable = rows_max == PAGE_ROWS_MAX
         if is_cacheable and (page := cache.at(start, end, at)) is not None:
             return page
+        if reducer.has_fixed_spans:
+            # A wider scan, such as ANALYZE's, may have left pages that this span can neither use nor replace.
+            cache.evict_across(start)
+            cache.evict_across(end)
         scanned = scanner.page(start, cache.boundary(start, end), rows_max)
-        # The last page is not cached, or short spans would fill the cache with small pages.
-        return self._keep(scanned) if is_cacheable and scanned.end < end else scanned
+        # The last page of an arbitrary span is not cached, or short spans would fill the cache with small pages.
+        is_reusable = scanned.end < end or reducer.has_fixed_spans
+        return self._keep(scanned) if is_cacheable and is_reusable else scanned
 
     def _last_page(
-        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, rows_max: int
+        self, scanner: mvcc.Scanner, start: bytes, end: bytes, at: Timestamp, reducer: mvcc.ScanReducer
     ) -> Page | mvcc.JoinedPage:
         cache = self.state.pages
+        rows_max = reducer.rows_max
         is_cacheable = rows_max == PAGE_ROWS_MAX
         if is_cacheable and (page := cache.ending_at(start, end, at)) is not None:
             return page

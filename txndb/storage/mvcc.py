@@ -82,6 +82,8 @@ class ScanReducer(msgspec.Struct, frozen=True):
 
     start: Callable[[], tuple[Take, Callable[[], bytes]]]
     rows_max: int = PAGE_ROWS_MAX
+    has_fixed_spans: bool = False
+    """Whether later scans will have the same bounds, as the lists of a vector index do."""
 
 
 class ScanPage(msgspec.Struct, gc=False):

@@ -5,14 +5,17 @@ from random import Random
 import numpy as np
 import pytest
 
+import txndb
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.ddl import centroids
+from txndb.sql.executor.operators import nearest_scan
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.vector_index import quantize
 from txndb.sql.types import embeddings, hstore
 from txndb.sql.types.core import VECTOR
 from txndb.sql.types.representations import format_float4
+from txndb.storage import mvcc
 
 ANSWERS = {
     "' [1, -0.5,1e-5 ,1234567,0.1,0]'::vector": "[1,-0.5,1e-05,1.234567e+06,0.1,0]",
@@ -181,6 +184,61 @@ def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
         assert hits >= 95
 
     run_async(run())
+
+
+def record_calls(monkeypatch, owner, name):
+    """Return a list that receives the positional arguments of each call of a method."""
+    calls = []
+    method = getattr(owner, name)
+
+    def recording(self, *arguments, **options):
+        calls.append(arguments)
+        return method(self, *arguments, **options)
+
+    monkeypatch.setattr(owner, name, recording)
+    return calls
+
+
+def test_vector_index_is_skipped_while_searches_fall_back_and_used_again_afterwards(monkeypatch):
+    searches = record_calls(monkeypatch, nearest_scan.VectorIndexScan, "_search")
+    period = nearest_scan.RETRY_INDEX_EVERY
+
+    async def count_index_searches(session):
+        searches.clear()
+        for _ in range(period):
+            assert await rows(session, "SELECT k FROM t ORDER BY v <-> '[1000,0.1]' LIMIT 1") == [(100,)]
+        return len(searches)
+
+    async def run():
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
+        await session.execute("CREATE INDEX ON t USING hnsw (v vector_l2_ops)")
+        # These vectors are equal after quantization, so the index cannot rank them.
+        await session.execute(
+            "INSERT INTO t SELECT g, ARRAY[1000, g / 1000.0] FROM generate_series(1, 200) g"
+        )
+        await count_index_searches(session)
+        assert await count_index_searches(session) == 1
+        await session.execute("UPDATE t SET v = ARRAY[k, k] WHERE k <> 100")
+        await count_index_searches(session)
+        assert await count_index_searches(session) == period
+
+    run_async(run())
+
+
+def test_short_list_of_a_vector_index_is_cached_until_it_changes(monkeypatch):
+    engine_reads = record_calls(monkeypatch, mvcc.Scanner, "page")
+    search = "SELECT k FROM t ORDER BY v <-> '[0,0]' LIMIT 1"
+    with txndb.connect(":memory:", autocommit=True) as connection:
+        connection.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
+        connection.execute("CREATE INDEX ON t USING hnsw (v vector_l2_ops)")
+        connection.execute("INSERT INTO t VALUES (1, '[5,5]'), (2, '[9,9]')")
+        engine_reads.clear()
+        for _ in range(3):
+            assert connection.execute(search).fetchall() == [(1,)]
+        assert len(engine_reads) == 1
+        connection.execute("INSERT INTO t VALUES (3, '[1,1]')")
+        assert connection.execute(search).fetchall() == [(3,)]
 
 
 def test_vector_index_created_on_an_empty_partitioned_table_finds_later_rows():

@@ -196,7 +196,8 @@ def compile_reducer(
         for part in walk(e)
     )
     rows_max = SLOW_ROWS_MAX if slow else PAGE_ROWS_MAX
-    return lambda p: ScanReducer(made(p), rows_max)
+    reads_vector_index = form == "nearest" and Nearest(*rest).of_codes
+    return lambda p: ScanReducer(made(p), rows_max, has_fixed_spans=reads_vector_index)
 
 
 def _aggregate(name: str, args: list[Expr]) -> Aggregate:

@@ -406,7 +406,7 @@ def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
         take, answer = reducer.start()
         return _contained(take), _contained(answer)
 
-    return ScanReducer(start, reducer.rows_max)
+    return msgspec.structs.replace(reducer, start=start)
 
 
 def _compile_shape(shape: bytes) -> Callable[[Sequence[Datum]], Predicate | ScanReducer]:

@@ -5,13 +5,14 @@ They only discard rows that are too far away to be in the result. A sort above t
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator
 from math import ceil, inf, sqrt
 from typing import Final
 
 import msgspec
 
-from txndb.encoding.rows import join_rows
+from txndb.encoding.rows import join_pages, join_rows
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
@@ -35,6 +36,8 @@ WIDEST_SHARE: Final = 0.3
 """A search that would widen beyond this share of the lists costs more than the exact search."""
 MARGIN_ROWS: Final = 10
 """An hnsw search widens while its outer lists have one of the wanted rows, or one of this many next nearest."""
+RECENT_SEARCHES: Final = 8
+RETRY_INDEX_EVERY: Final = 16
 _ROUNDING: Final = 1e-6
 """Distances that differ by less than this fraction may be equal but for rounding."""
 Candidates = list[tuple[float, bytes]]
@@ -71,6 +74,28 @@ class NearestScan(Operator):
                 yield rows
 
 
+class FallbackHistory:
+    """Remembers whether a plan's recent index searches had to fall back to the exact search.
+
+    Such a search pays for both. While most of them do, the plan starts with the exact search, and tries the index only
+    occasionally, to notice when the data or the query vectors have changed.
+    """
+
+    def __init__(self) -> None:
+        self._fell_back: deque[bool] = deque(maxlen=RECENT_SEARCHES)
+        self._skipped = 0
+
+    def should_try_index(self) -> bool:
+        """Decide for the next search. After a success, the index is always tried again."""
+        if 2 * sum(self._fell_back) <= RECENT_SEARCHES or not self._fell_back[-1]:
+            return True
+        self._skipped += 1
+        return self._skipped % RETRY_INDEX_EVERY == 0
+
+    def record(self, *, fell_back: bool) -> None:
+        self._fell_back.append(fell_back)
+
+
 class VectorIndexScan(Operator):
     """The approximate nearest-neighbor search through a vector index.
 
@@ -92,12 +117,16 @@ class VectorIndexScan(Operator):
     """Computes the indexed vectors of rows."""
     exact: Operator
     needs_ties: bool
+    history: FallbackHistory = msgspec.field(default_factory=FallbackHistory)
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         wanted = _wanted(x, self.values)
-        if wanted and (found := await self._search(x, *wanted)):
-            yield found
-            return
+        if wanted and self.history.should_try_index():
+            nearest = await self._search(x, *wanted)
+            self.history.record(fell_back=not nearest)
+            if nearest:
+                yield nearest
+                return
         async for rows in self.exact.batches(x):
             yield rows
 
@@ -144,12 +173,12 @@ class VectorIndexScan(Operator):
         program = self.program(x.params, x.env, query, count) if is_pushed else b""
         async for _, pairs in scan_spans(x, spans, ScanOptions(program=program)):
             values = [value for _, value in pairs]
-            for page in values if is_pushed else [join_rows(values)]:
-                nearest.take(page, codes := [code for code, _ in _entries(page)])
-                await x.yield_to_loop(len(codes))
-                # So many distances are equal that the codes cannot rank the rows.
-                if nearest.kept > 2 * CANDIDATES_MAX:
-                    return None
+            page = join_pages(values) if is_pushed else join_rows(values)
+            nearest.take(page, codes := [code for code, _ in _entries(page)])
+            await x.yield_to_loop(len(codes))
+            # So many distances are equal that the codes cannot rank the rows.
+            if nearest.kept > 2 * CANDIDATES_MAX:
+                return None
         entries = _entries(nearest.page())
         estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []
         return sorted(zip(estimates, (self.primary_prefix + key for _, key in entries), strict=True))[:count]
