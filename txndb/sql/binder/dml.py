@@ -497,7 +497,11 @@ class DmlBinder:
         partly: set[int] = set()
         for node in nodes:
             _refuse_default(node.target, node.value)
-            for name, (value, place) in zip(node.columns, self._assigned(node, exprs), strict=True):
+            values = list(self._assigned(node, exprs))
+            if len(values) != len(node.columns):
+                message = "number of columns does not match number of values"
+                raise sql_error(SqlState.SYNTAX_ERROR, message, position=node.value.pos)
+            for name, (value, place) in zip(node.columns, values, strict=True):
                 column = self.target.column(name, node.pos)
                 if (
                     value is not None
@@ -531,14 +535,13 @@ class DmlBinder:
         given = node.value
         if not (node.multiple and isinstance(given, ast.ScalarSubquery)):
             for item in given.items if node.multiple and isinstance(given, ast.RowExpr) else (given,):
-                yield None if isinstance(item, ast.Default) else exprs.bind(item), start_of(item)
+                if node.multiple and (columns := exprs.expand_star(item)) is not None:
+                    yield from ((value, start_of(item)) for _, value in columns)
+                else:
+                    yield None if isinstance(item, ast.Default) else exprs.bind(item), start_of(item)
             return
         inner = Scope(exprs.scope)
-        plan, names = self.queries.bind_query(given.query, inner)
-        if len(names) != len(node.columns):
-            raise sql_error(
-                SqlState.SYNTAX_ERROR, "number of columns does not match number of values", position=given.pos
-            )
+        plan, _ = self.queries.bind_query(given.query, inner)
         row = MakeArray(row_type((col.type, col.name) for col in plan.columns), plan.columns)
         made = self.st.new_col(row.type, "row")
         result = self.st.new_col(row.type, "scalar")

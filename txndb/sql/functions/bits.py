@@ -23,7 +23,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("bit_count", (BIT,), INT8, lambda value: value.count("1")),
     Function("substring", (BIT, INT4, INT4), BIT, bits.substring, optional=1),
     Function("overlay", (BIT, BIT, INT4, INT4), BIT, bits.overlay, optional=1),
-    Function("position", (BIT, BIT), INT4, lambda whole, part: whole.find(part) + 1),
+    Function("position", (BIT, BIT), INT4, lambda whole, part: whole.find(part) + 1 if whole else 0),
     reduction("bit_and", BIT, bits.both),
     reduction("bit_or", BIT, bits.either),
     reduction("bit_xor", BIT, bits.unlike),

@@ -323,12 +323,7 @@ def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
 
 
 def _current_schema(context: CatalogContext) -> str | None:
-    path = (
-        name
-        for name in context.info.schemas_to_search(context.catalog, None)
-        if name != context.info.temporary
-    )
-    return next((one.name for one in context.catalog.schemas_named(context.info.database_id, path)), None)
+    return next(iter(_current_schemas(context, implicit=False)), None)
 
 
 def _my_temporary(context: CatalogContext) -> int:

@@ -174,9 +174,6 @@ def assign_element(
 
 
 def assign_many(ctx: ParseContext, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
-    if isinstance(value, ast.RowExpr) and len(value.items) != len(columns):
-        message = "number of columns does not match number of values"
-        raise sql_error(SqlState.SYNTAX_ERROR, message, position=value.pos)
     if not isinstance(value, ast.RowExpr | ast.ScalarSubquery):
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED,
