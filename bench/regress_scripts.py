@@ -1,0 +1,99 @@
+"""Reads the statements of PostgreSQL's regression tests, which are psql scripts.
+
+Of psql's commands, only reconnecting and naming a data file are interpreted. Statements that use other psql variables
+are left out, which includes those that need a C library or write files on the server.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+from txndb.shell.statements import copies_in, is_blank, pieces, spans, split_command
+
+SETUP = "test_setup"
+LEFT_OUT = re.compile(rf"{SETUP}|subscription|object_address|psql.*|collate\..*|euc_kr|tablespace")
+"""These files define subscriptions, test psql, or depend on the server's locales, encoding or directories."""
+DATA_FILE = re.compile(r"\\set filename :abs_srcdir '/(data/.*)'")
+FROM_FILE = re.compile(r"FROM :'filename'", re.IGNORECASE)
+
+
+class Statement(NamedTuple):
+    text: str
+    copy_data: bytes = b""
+
+
+RECONNECT = Statement("\\connect")
+
+
+def scheduled_files(directory: Path) -> list[str]:
+    """Return the names of the files to run, in the order of PostgreSQL's schedule."""
+    groups = re.findall(r"^test: (.*)", (directory / "parallel_schedule").read_text("utf-8"), re.MULTILINE)
+    return [name for group in groups for name in group.split() if not LEFT_OUT.fullmatch(name)]
+
+
+def uses_variable(text: str) -> bool:
+    """Return whether a statement uses a psql variable. The upper bound of an array slice looks similar."""
+    return any(
+        piece.kind == "variable" and not piece.text[1].isdigit() and text[piece.end : piece.end + 1] != "]"
+        for piece in pieces(text)
+    )
+
+
+def complete_statements(text: str) -> tuple[list[str], str]:
+    """Return the complete statements and the remaining text. As in psql, none ends inside parentheses."""
+    if sum((piece.text == "(") - (piece.text == ")") for piece in pieces(text)) > 0:
+        return [], text
+    offsets, rest = spans(text)
+    texts: list[str] = []
+    depth = 0
+    for start, end in offsets:
+        if depth > 0:
+            texts[-1] += f"; {text[start:end]}"
+        else:
+            texts.append(text[start:end])
+        depth = sum((piece.text == "(") - (piece.text == ")") for piece in pieces(texts[-1]))
+    return texts, text[rest:]
+
+
+def has_inline_data(following: list[str]) -> bool:
+    """Return whether data follows a COPY FROM STDIN. Some that are expected to fail have none."""
+    for line in following:
+        if line.startswith("\\."):
+            return True
+        if copies_in(line):
+            return False
+    return False
+
+
+def read_statements(directory: Path, name: str) -> Iterator[Statement]:
+    lines = (directory / "sql" / f"{name}.sql").read_text("utf-8").replace("\\;", ";").split("\n")
+    unread = iter(enumerate(lines, start=1))
+    pending = ""
+    data_file = None
+    for number, line in unread:
+        pending += f"{line}\n"
+        if ";" not in line and "\\" not in line:
+            continue
+        pending, command = split_command(pending)
+        if command.startswith("\\set filename"):
+            match = DATA_FILE.match(command)
+            data_file = directory / match[1] if match else None
+        elif command.startswith("\\g") and not is_blank(pending):
+            pending += ";"
+        elif command.split()[:1] == ["\\c"]:
+            yield RECONNECT
+        elif command.startswith("\\copy") and "stdin" in command:
+            pending = command[1:] + ";"
+        texts, pending = complete_statements(pending)
+        for text in texts:
+            if data_file is not None and FROM_FILE.search(text):
+                yield Statement(FROM_FILE.sub("FROM STDIN", text), data_file.read_bytes())
+            elif copies_in(text) and has_inline_data(lines[number:]):
+                rows = takewhile(lambda row: row != "\\.\n", (f"{row}\n" for _, row in unread))
+                yield Statement(text, "".join(rows).encode())
+            elif not uses_variable(text):
+                yield Statement(text)
