@@ -99,26 +99,10 @@ busy: $(STAMP)
 	TXNDB_BUSY_ROWS=$(ROWS) $(PYTEST) -q -p no:randomly --timeout $$((600 + $(ROWS) / 50)) \
 		-o faulthandler_timeout=$$((630 + $(ROWS) / 50)) --durations=0 tests/server/test_busy_machine.py
 
+# The packages generate TPC-H's data and the sentence embeddings.
 bench: $(STAMP)
-	$(BIN)/python bench/ratios.py
-	$(BIN)/python bench/hosts.py
-	$(BIN)/python bench/run.py
-	$(BIN)/python bench/realsizes.py
-	$(BIN)/python bench/large.py
-	$(BIN)/python bench/aged.py
-	$(BIN)/python bench/everyday.py
-	$(BIN)/python bench/replication.py
-	$(BIN)/python bench/subscriptions.py
-	$(BIN)/python bench/placement.py
-	$(BIN)/python bench/overload.py
-	$(BIN)/python bench/overload.py --nodes 3
-	$(BIN)/python bench/scale.py
-	$(BIN)/python bench/processes.py
-	$(BIN)/python bench/sharding.py
-	$(BIN)/python bench/catalog.py
-	$(BIN)/python bench/costs.py
-	$(BIN)/python bench/analytics.py
-	$(BIN)/python bench/queries.py shop --nodes 1 3
+	$(INSTALL) duckdb-extension-tpch==1.5.5 huggingface_hub onnxruntime 'tokenizers<1'
+	$(BIN)/python bench/report.py
 
 ledger: $(STAMP)
 	$(BIN)/python bench/ledger.py $(LEDGER_ARGS)

@@ -57,7 +57,7 @@ def latency_during_reports(node: LocalNode) -> None:
     for name, latencies in times.items():
         p99_ms = quantiles(latencies, n=100)[-1] * 1000
         print(
-            f"point {name} beside {len(reports) / SECONDS:.0f} reports a second: p99 {p99_ms:.1f} ms (goal 20)"
+            f"| p99 of a point {name} beside {len(reports) / SECONDS:.0f} reports a second | {p99_ms:.1f} ms | 20 ms |"
         )
 
 
@@ -73,7 +73,7 @@ def write_overhead(node: LocalNode, plain: LocalNode) -> None:
         for server, before, count in zip((node, plain), spent, counts, strict=True)
     )
     print(
-        f"an update with a copy: {copy_ms * 1000:.0f} µs, {copy_ms / plain_ms:.2f} times that without (goal 1.1)"
+        f"| processor time of an update, relative to a table without a copy | {copy_ms / plain_ms:.2f} | 1.1 |"
     )
 
 
@@ -89,7 +89,9 @@ def time_to_interrupt(
         timer.start()
         with suppress(psycopg.OperationalError):
             connection.execute(ENDLESS)
-        print(f"{name} ends a report in {(time.monotonic() - began_s - 1) * 1000:.0f} ms (goal 500)")
+        print(
+            f"| time until {name} ends a report | {(time.monotonic() - began_s - 1) * 1000:.0f} ms | 500 ms |"
+        )
         timer.join()
 
 
@@ -104,6 +106,7 @@ def main() -> None:
             load(server.url, [WORKLOADS["update"]])
             execute(server.url, f"ALTER TABLE pgbench_accounts SET (columnar = {option})", "ANALYZE")
         settle([node.info.pid, other.info.pid], quiet_s=2)
+        print("| Figure | Measured | Goal |\n|---|---|---|")
         write_overhead(node, other)
         latency_during_reports(node)
         time_to_interrupt(node, "a cancel", lambda connection: connection.cancel())

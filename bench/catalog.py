@@ -72,8 +72,8 @@ def report(ours: Costs, peer: Costs, sizes: Sequence[int]) -> list[str]:
     """Return the lines of a Markdown table."""
     small, large = sizes
     lines = [
-        f"| statement | tables | txndb | PostgreSQL | times PostgreSQL (<= {TIMES_POSTGRESQL_MAX}) "
-        f"| times {small:,} tables (<= {GROWTH_MAX}) |",
+        f"| Statement | Tables | txndb | PostgreSQL | Relative to PostgreSQL (goal: {TIMES_POSTGRESQL_MAX}) "
+        f"| Relative to {small:,} tables (goal: {GROWTH_MAX}) |",
         "|---" * 6 + "|",
     ]
     for title in TITLES:

@@ -167,7 +167,7 @@ def main() -> None:
             for statement in SETUP:
                 connection.execute(statement)
         pids = [node.info.pid for node in cluster.nodes]
-        print(f"| {'step' if nodes == 1 else 'step, from the farthest gateway'} | µs |\n|---|---:|")
+        print(f"| {'Step' if nodes == 1 else 'Step, from the farthest gateway'} | µs |\n|---|---:|")
         for step in STEPS if nodes == 1 else REQUESTS:
             print(f"| {step.title} | {max(measure(node.url, pids, step) for node in cluster.nodes):.2f} |")
 

@@ -74,7 +74,7 @@ def main() -> None:
         for query in (*suite.queries, *FURTHER_QUERIES):
             connection.execute(query.text)
             statements[query.name] = probe.answered[-1]
-        print("| pass | mean gain | largest gain |\n| --- | --- | --- |")
+        print("| Pass | Mean gain | Largest gain |\n| --- | --- | --- |")
         for name in options.passes:
             gains = {query: gain(probe, statement, name) for query, statement in statements.items()}
             best = max(gains, key=gains.__getitem__)

@@ -18,7 +18,18 @@ from statistics import median
 from delay import delayed
 from peer import postgresql
 from publish import replace_between
-from transactions import SPLIT, WORKLOADS, execute, load, run, settle
+from transactions import (
+    SPLIT,
+    TPCC,
+    TPCC_CLIENTS,
+    WORKLOADS,
+    check_tpcc,
+    execute,
+    load,
+    prepare_gateways,
+    run,
+    settle,
+)
 
 from txndb.tools.localcluster import HOST, LocalNode, free_port, wait_replicated
 
@@ -26,7 +37,14 @@ ROUND_TRIP_S = 0.001
 BOUND_US = 50_000
 ERRORS_US = (0, 1_000, 10_000)
 CLIENTS = 18
-CASES = (("update", 1), ("update", CLIENTS), ("tpcb", CLIENTS), ("transfer", 1), ("transfer", CLIENTS))
+CASES = (
+    *((name, TPCC_CLIENTS) for name in TPCC),
+    ("update", 1),
+    ("update", CLIENTS),
+    ("tpcb", CLIENTS),
+    ("transfer", 1),
+    ("transfer", CLIENTS),
+)
 SHARE_AT_1_MS_MIN = 0.8
 """The goal for updates and transfers at an error of 1 ms, as a share of their throughput with a shared clock."""
 WAIT_AT_10_MS_MAX = 1.3
@@ -80,10 +98,11 @@ def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] |
                 for nodes in clusters:
                     execute(nodes[0].url, SPLIT)
             settle([node.info.pid for nodes in clusters for node in nodes], quiet_s=1, bound_s=15)
+            gateways = [*(prepare_gateways(workload, urls) for urls in sides[:-1]), sides[-1]]
             rounds = [
                 [
                     run(workload, urls[turn % 3 :] + urls[: turn % 3], clients, options.seconds)
-                    for urls in sides
+                    for urls in gateways
                 ]
                 for turn in range(options.rounds)
             ]
@@ -93,19 +112,24 @@ def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] |
             print(
                 name, clients, [round(rate) for rate in results[name, clients]], file=sys.stderr, flush=True
             )
+        for urls in sides:
+            check_tpcc(urls[0])
         return results
 
 
 def format_results(results: dict[tuple[str, int], list[float]]) -> str:
     lines = [
-        "| Workload, /s | Clients | Shared clock | Error of 1 ms | Error of 10 ms | PostgreSQL | 1 ms / shared |",
-        "| --- " * 7 + "|",
+        "| Workload, /s | Clients | Shared clock | Error of 1 ms | Error of 10 ms | PostgreSQL | 1 ms / shared "
+        "| 1 ms / PostgreSQL |",
+        "| --- " * 8 + "|",
     ]
     for (name, clients), rates in results.items():
         share = rates[1] / rates[0]
-        missed = " **missed**" if name != "tpcb" and share < SHARE_AT_1_MS_MIN else ""
+        missed = " **missed**" if name in ("update", "transfer") and share < SHARE_AT_1_MS_MIN else ""
         cells = " | ".join(f"{rate:,.0f}" for rate in rates)
-        lines.append(f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} |")
+        lines.append(
+            f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} | {rates[1] / rates[-1]:.2f} |"
+        )
     alone_ms = 1000 / results["update", 1][2]
     together_ms = 1000 * CLIENTS / results["update", CLIENTS][2]
     missed = " **missed**" if together_ms > WAIT_AT_10_MS_MAX * alone_ms else ""

@@ -57,7 +57,9 @@ def on_postgresql(rows: int, options: argparse.Namespace) -> Results:
 
 def on_txndb(rows: int, options: argparse.Namespace, peer: Results) -> Results:
     """Run the steps on a new node, and print a line of a Markdown table for each."""
-    print(f"\n| {rows:,} rows | Processor, s | Times PostgreSQL's | Peak, MB | Longest stall, s | Error |")
+    print(
+        f"\n| {rows:,} rows | Processor, s | Relative to PostgreSQL | Peak, MB | Longest stall, s | Error |"
+    )
     print("| --- " * 6 + "|")
     results = {}
     with (

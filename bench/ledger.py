@@ -138,7 +138,7 @@ def main() -> None:
         load(nodes[0].url, [WORKLOADS[name] for name, _ in cases])
         print(f"Per transaction; triples are {' / '.join(ROLES)}.\n")
         print(
-            f"| workload | clients | per second | all nodes, µs | range requests a statement | {' | '.join(COLUMNS)} |"
+            f"| Workload | Clients | Per second | All nodes, µs | Range requests a statement | {' | '.join(COLUMNS)} |"
         )
         print("|---" * (len(COLUMNS) + 5) + "|")
         for name, clients in sorted(cases, key=lambda case: WORKLOADS[case[0]].split):

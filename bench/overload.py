@@ -142,13 +142,13 @@ def report(nodes: list[LocalNode], options: argparse.Namespace) -> None:
     print(f"Nodes: {len(nodes)}, cores: {os.cpu_count()}, clients on the same machine.\n")
     if options.workloads:
         counts = " | ".join(map(str, options.clients))
-        print(f"| per second, by clients | {counts} | last, of the peak | leases lost |")
+        print(f"| Per second, by clients | {counts} | Last, as a share of the peak | Leases lost |")
         print("|---" * (len(options.clients) + 3) + "|")
     for name in options.workloads:
         print(throughput(nodes, name, options), flush=True)
     if options.pairs:
         print(
-            "\n| quiet tenant | greedy tenant | alone, median / p99 ms | beside it | p99, times | greedy, /s |"
+            "\n| Quiet tenant | Greedy tenant | Alone, median / p99 ms | Together | Ratio of the p99s | Greedy, /s |"
         )
         print("|---" * 6 + "|")
     for pair in options.pairs:

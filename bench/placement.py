@@ -253,9 +253,10 @@ def main() -> None:
     lines = [
         f"{os.cpu_count()} cores, clients on the same machine.",
         "",
-        "| | Measured | Floor |",
+        "| Figure | Measured | Floor |",
         "|---|---|---|",
     ]
+    print(*lines, sep="\n")
     for name in options.only:
         with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), 3) as cluster:
             wait_replicated(cluster.nodes)

@@ -61,7 +61,7 @@ def main() -> None:
             stack.callback(node.stop)
             urls.append(node.wait_ready().sql_url)
             load(urls[-1], processes)
-        print("| workload | one process, /s | two processes, /s | ratio |\n|---|---|---|---|")
+        print("| Workload | One process, /s | Two processes, /s | Median ratio |\n|---|---|---|---|")
         for title, statement in WORKLOADS.items():
             rounds = [[throughput(url, statement) for url in urls] for _ in range(ROUNDS)]
             one, two = map(median, zip(*rounds, strict=True))

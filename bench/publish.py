@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 GOALS = ("Goal", "Floor")
-EXACT = ("Clients", "Nodes", "Tables", "Elections")
+EXACT = ("Clients", "Nodes", "Tables", "Elections", "Recall", "Error")
 
 
 def _two_digits(match: re.Match[str]) -> str:
@@ -19,10 +19,10 @@ def _two_digits(match: re.Match[str]) -> str:
 def for_manual(text: str) -> str:
     """Return Markdown text with the numbers in its tables rounded to two significant digits.
 
-    The columns of performance goals and the "missed" marks are removed.
+    Performance goals and the "missed" marks are removed.
     """
     lines, header = [], []
-    for line in text.replace(" **missed**", "").splitlines():
+    for line in re.sub(r" \*\*missed\*\*| \(goal: [^)]*\)", "", text).splitlines():
         if not line.startswith("|"):
             lines.append(line)
             header = []

@@ -21,7 +21,19 @@ from typing import NamedTuple
 
 from peer import postgresql, program
 from publish import replace_between
-from transactions import SPLIT, SYSBENCH, TPCC, WORKLOADS, check_tpcc, execute, load, run, settle
+from transactions import (
+    SPLIT,
+    SYSBENCH,
+    TPCC,
+    TPCC_CLIENTS,
+    WORKLOADS,
+    check_tpcc,
+    execute,
+    load,
+    prepare_gateways,
+    run,
+    settle,
+)
 
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
@@ -29,8 +41,6 @@ CLIENTS = 18
 STEADY_MIN = 0.9
 """The goal for a cluster's throughput after a long-running workload, as a fraction of a new cluster's throughput."""
 TURN_S = 3
-LEASES_FOLLOW_S = 15
-"""TPC-C's clients all use one gateway, and first run for long enough that the leases move there."""
 
 
 class Case(NamedTuple):
@@ -40,6 +50,7 @@ class Case(NamedTuple):
 
 
 CASES = (
+    *(Case(name, TPCC_CLIENTS, 0.4) for name in TPCC),
     Case("select", CLIENTS, 0.7),
     Case("select", 63, 1.0),
     Case("tpcb", CLIENTS, 0.4),
@@ -52,7 +63,6 @@ CASES = (
     Case("transfer", 1, 0.2),
     Case("tpcb-split", CLIENTS, 0.2),
     *(Case(name, CLIENTS, 0.4 if "read_write" in name else None) for name in SYSBENCH),
-    *(Case(name, 8, 0.4) for name in TPCC),
 )
 
 
@@ -78,9 +88,7 @@ def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace)
     The txndb nodes are rotated between rounds, so that a single client connects to a different node each time.
     """
     workload, rounds = WORKLOADS[case.workload], []
-    if workload.is_tpcc:
-        urls = urls[-1:]
-        run(workload, urls, case.clients, LEASES_FOLLOW_S)
+    urls = prepare_gateways(workload, urls)
     for turn in range(options.rounds):
         first = turn % len(urls)
         sides = (urls[first:] + urls[:first], [peer] * len(urls))

@@ -72,7 +72,7 @@ def main() -> None:
                 f"ALTER TABLE plain SPLIT AT VALUES {', '.join(f'({n * ROWS // BUCKETS})' for n in range(BUCKETS))}"
             )
             time.sleep(SETTLE_S)  # wait for the leases to be rebalanced
-            print(f"| | plain key, {BUCKETS} ranges | {BUCKETS} buckets |\n|---|---|---|")
+            print(f"| Figure | Plain key, {BUCKETS} ranges | {BUCKETS} buckets |\n|---|---|---|")
             print(
                 f"| share of inserts at the busiest range / node | {' | '.join(spread(conn, t) for t in tables)} |"
             )

@@ -61,11 +61,14 @@ def main(pairs: int, together: bool) -> None:
         for number in range(pairs):
             order = (plain, tls) if number % 2 else (tls, plain)
             turns.append(dict(zip(order, pool.map(measure, order, (start, start)), strict=True)))
-    for at, name in enumerate(("transfers/s", "processor ms/transfer")):
+    print("| Median, with quartiles | Without TLS | With TLS | Ratio |\n|---|---|---|---|")
+    for at, name in enumerate(("transfers a second", "processor time of a transfer, ms")):
         rows = [(pair[plain][at], pair[tls][at], pair[tls][at] / pair[plain][at]) for pair in turns]
-        for label, values in zip(("plain", "secured", "ratio"), zip(*rows, strict=True), strict=True):
+        cells = []
+        for values in zip(*rows, strict=True):
             low, middle, high = quantiles(values)
-            print(f"{name}, {label}: {middle:.2f} (quartiles {low:.2f} to {high:.2f})")
+            cells.append(f"{middle:.2f} ({low:.2f} to {high:.2f})")
+        print(f"| {name} | {' | '.join(cells)} |")
 
 
 if __name__ == "__main__":

@@ -26,6 +26,8 @@ SCALE = 2
 SPLIT = "ALTER TABLE pgbench_accounts SPLIT AT VALUES (100000)"
 SYSBENCH_ROWS = 100_000
 TPCC_SCALE = Scale(warehouses=2, items=10_000)
+TPCC_CLIENTS = 8
+LEASES_FOLLOW_S = 15
 
 
 class Workload(NamedTuple):
@@ -110,6 +112,17 @@ def run_tpcc(isolation: str, urls: Sequence[str], clients: int, seconds: int) ->
     if result.errors:
         raise SystemExit(f"TPC-C failed: {result.first_error}")
     return Outcome(sum(terminal.completed for terminal in terminals), result.tps)
+
+
+def prepare_gateways(workload: Workload, urls: list[str]) -> list[str]:
+    """Return the URLs of the nodes that a workload's clients use.
+
+    TPC-C's clients all use one node, and first run for long enough that the leases move there.
+    """
+    if not workload.is_tpcc:
+        return urls
+    run(workload, urls[-1:], TPCC_CLIENTS, LEASES_FOLLOW_S)
+    return urls[-1:]
 
 
 def check_tpcc(url: str) -> None:

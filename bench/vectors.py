@@ -15,6 +15,7 @@ import statistics
 import sysconfig
 import tempfile
 import time
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +26,9 @@ from txndb.sql.types import embeddings
 from txndb.tools.localcluster import LocalCluster
 
 CLUSTERS = 200
-QUERIES = 50
+QUERIES = 70
+WARM_UP_QUERIES = 20
 LIMIT = 10
-PADDING = 0
 MODEL = "Xenova/all-MiniLM-L6-v2"
 LOADED_AT_ONCE = 10_000
 
@@ -69,13 +70,16 @@ def sentences(rng: Any, count: int, _dimensions: int) -> Any:
     options = SessionOptions()
     options.intra_op_num_threads = 1
     model = InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"), options)
-    vectors = []
-    for text in rng.permutation(library_sentences())[:count]:
-        ids = np.array([[token for token in tokenizer.encode(str(text)).ids if token != PADDING]])
+    tokenizer.no_padding()
+    texts = rng.permutation(library_sentences())[:count].tolist()
+    token_lists = sorted((encoding.ids for encoding in tokenizer.encode_batch(texts)), key=len)
+    batches = []
+    for _, equally_long in groupby(token_lists, key=len):
+        ids = np.array(list(equally_long))
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
-        mean = model.run(None, inputs)[0][0].mean(axis=0)
-        vectors.append(mean / np.linalg.norm(mean))
-    return np.array(vectors)
+        means = model.run(None, inputs)[0].mean(axis=1)
+        batches.append(means / np.linalg.norm(means, axis=1, keepdims=True))
+    return rng.permutation(np.concatenate(batches))
 
 
 DATA = {make.__name__: make for make in (clustered, unclustered, sentences)}
@@ -84,18 +88,23 @@ DATA = {make.__name__: make for make in (clustered, unclustered, sentences)}
 def measure(
     connection: psycopg.Connection[Any], operator: str, vectors: Any, queries: Any
 ) -> tuple[float, float]:
-    """Search for each query vector, and return the recall and the median latency in milliseconds."""
+    """Search for each query vector, and return the recall and the mean latency in milliseconds.
+
+    The mean includes the searches that fall back to the exact search. The first queries only warm the caches.
+    """
     sql = f"SELECT id FROM items ORDER BY v {operator} %s LIMIT {LIMIT}"
+    for query in queries[:WARM_UP_QUERIES]:
+        connection.execute(sql, (str(query.tolist()),))
     times = []
     hits = 0
-    for query in queries:
+    for query in queries[WARM_UP_QUERIES:]:
         text = str(query.tolist())
         began = time.perf_counter()
         rows = connection.execute(sql, (text,)).fetchall()
         times.append(time.perf_counter() - began)
         nearest = embeddings.measure(operator, vectors, query).argpartition(LIMIT)[:LIMIT]
         hits += len({number for (number,) in rows} & set(nearest.tolist()))
-    return hits / LIMIT / len(queries), 1000 * statistics.median(times)
+    return hits / LIMIT / len(times), 1000 * statistics.mean(times)
 
 
 def main() -> None:
@@ -116,11 +125,15 @@ def main() -> None:
         connection.execute(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
         load(connection, vectors)
         connection.execute("ANALYZE items")
-        print(f"{len(vectors)} rows\n\n| distance | recall | median ms | exact, ms |\n|---|---:|---:|---:|")
+        title = f"{options.data.capitalize()}: {len(vectors):,} vectors of {vectors.shape[1]} dimensions"
+        print(f"| {title} | Recall | Index, ms | Exact search, ms |\n|---|---|---|---|")
         for operator, metric in embeddings.DISTANCES.items():
             _, exact_ms = measure(connection, operator, vectors, queries)
-            connection.execute(f"CREATE INDEX ON items USING {options.method} (v vector_{metric}_ops)")
+            connection.execute(
+                f"CREATE INDEX nearest ON items USING {options.method} (v vector_{metric}_ops)"
+            )
             recall, index_ms = measure(connection, operator, vectors, queries)
+            connection.execute("DROP INDEX nearest")
             print(f"| {metric} | {recall:.3f} | {index_ms:.1f} | {exact_ms:.1f} |", flush=True)
 
 
