@@ -199,29 +199,28 @@ def record_calls(monkeypatch, owner, name):
     return calls
 
 
-def test_vector_index_is_skipped_while_searches_fall_back_and_used_again_afterwards(monkeypatch):
+def test_vector_index_is_skipped_only_while_searches_need_too_many_lists(monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
     searches = record_calls(monkeypatch, nearest_scan.VectorIndexScan, "_search")
     period = nearest_scan.RETRY_INDEX_EVERY
 
-    async def count_index_searches(session):
-        searches.clear()
-        for _ in range(period):
-            assert await rows(session, "SELECT k FROM t ORDER BY v <-> '[1000,0.1]' LIMIT 1") == [(100,)]
+    async def count_index_searches(session, where):
+        """Run a query for two periods, and return how often it used the index in the second."""
+        for _ in range(2):
+            searches.clear()
+            for _ in range(period):
+                await rows(session, f"SELECT k FROM t WHERE {where} ORDER BY v <-> '[0,0,0,0]' LIMIT 50")
         return len(searches)
 
     async def run():
-        session = await Database().session()
-        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
+        session = await session_with_vectors(Random(1))
         await session.execute("CREATE INDEX ON t USING hnsw (v vector_l2_ops)")
-        # These vectors are equal after quantization, so the index cannot rank them.
-        await session.execute(
-            "INSERT INTO t SELECT g, ARRAY[1000, g / 1000.0] FROM generate_series(1, 200) g"
-        )
-        await count_index_searches(session)
-        assert await count_index_searches(session) == 1
-        await session.execute("UPDATE t SET v = ARRAY[k, k] WHERE k <> 100")
-        await count_index_searches(session)
-        assert await count_index_searches(session) == period
+        await session.execute("SET enable_seqscan = off")
+        # All clusters are equally far from the query vector.
+        assert await count_index_searches(session, "true") == 1
+        monkeypatch.setattr(nearest_scan, "WIDEST_SHARE", 2)
+        assert await count_index_searches(session, "true") == period
+        assert await count_index_searches(session, "k % 2 = 5") == period
 
     run_async(run())
 

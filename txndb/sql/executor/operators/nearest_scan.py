@@ -75,10 +75,11 @@ class NearestScan(Operator):
 
 
 class FallbackHistory:
-    """Remembers whether a plan's recent index searches had to fall back to the exact search.
+    """Remembers whether a plan's recent hnsw searches needed so many lists that they fell back to the exact search.
 
     Such a search pays for both. While most of them do, the plan starts with the exact search, and tries the index only
-    occasionally, to notice when the data or the query vectors have changed.
+    occasionally, to notice when the data or the query vectors have changed. A fallback because of a filter does not
+    count, since it says nothing about the next search's parameters.
     """
 
     def __init__(self) -> None:
@@ -121,12 +122,9 @@ class VectorIndexScan(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         wanted = _wanted(x, self.values)
-        if wanted and self.history.should_try_index():
-            nearest = await self._search(x, *wanted)
-            self.history.record(fell_back=not nearest)
-            if nearest:
-                yield nearest
-                return
+        if wanted and self.history.should_try_index() and (found := await self._search(x, *wanted)):
+            yield found
+            return
         async for rows in self.exact.batches(x):
             yield rows
 
@@ -162,7 +160,9 @@ class VectorIndexScan(Operator):
                 break
             probes *= 2
             if probes < self.index.lists and 2 * probes > WIDEST_SHARE * self.index.lists:
+                self.history.record(fell_back=True)
                 return []
+        self.history.record(fell_back=False)
         return best or []
 
     async def _nearest_in(
