@@ -98,7 +98,7 @@ def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] |
                 for nodes in clusters:
                     execute(nodes[0].url, SPLIT)
             settle([node.info.pid for nodes in clusters for node in nodes], quiet_s=1, bound_s=15)
-            gateways = [*(prepare_gateways(workload, urls) for urls in sides[:-1]), sides[-1]]
+            gateways = [prepare_gateways(workload, urls) for urls in sides]
             rounds = [
                 [
                     run(workload, urls[turn % 3 :] + urls[: turn % 3], clients, options.seconds)

@@ -42,10 +42,16 @@ def for_manual(text: str) -> str:
     return "\n".join(lines) + "\n"
 
 
+def text_around(path: Path, name: str) -> tuple[str, str]:
+    """Return a file's text up to the marker `<!-- name -->` and from `<!-- /name -->`, or exit if one is missing."""
+    head, begin, rest = path.read_text("utf-8").partition(f"<!-- {name} -->\n")
+    _, end, tail = rest.partition(f"<!-- /{name} -->")
+    if not end:
+        raise SystemExit(f"{path} lacks the marker <!-- {name} --> or <!-- /{name} -->")
+    return head + begin, end + tail
+
+
 def replace_between(path: Path, name: str, text: str) -> None:
-    """Replace the table between the markers `<!-- name -->` and `<!-- /name -->` in a file."""
-    begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
-    head, found, rest = path.read_text("utf-8").partition(begin)
-    if not found:
-        raise SystemExit(f"{path} has no marker {begin.strip()}")
-    path.write_text(f"{head}{begin}\n{for_manual(text)}\n{end}{rest.partition(end)[2]}", "utf-8")
+    """Replace the table between a pair of markers in a file."""
+    before, after = text_around(path, name)
+    path.write_text(f"{before}\n{for_manual(text)}\n{after}", "utf-8")

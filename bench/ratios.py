@@ -89,6 +89,7 @@ def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace)
     """
     workload, rounds = WORKLOADS[case.workload], []
     urls = prepare_gateways(workload, urls)
+    prepare_gateways(workload, [peer])  # PostgreSQL gets the same warm-up.
     for turn in range(options.rounds):
         first = turn % len(urls)
         sides = (urls[first:] + urls[:first], [peer] * len(urls))

@@ -41,7 +41,8 @@ COMMON_INDEXES = re.compile(r"CREATE INDEX \w+ ON (onek|tenk1|tenk2) USING btree
 
 
 class Outcome(StrEnum):
-    SAME = "The same rows and command tag, or the same SQLSTATE"
+    SAME = "Both return the same rows and command tag"
+    SAME_ERROR = "Both fail with the same SQLSTATE"
     PLAN = "EXPLAIN shows a different plan"
     REFUSED = "Only txndb reports an error"
     OTHER_ERROR = "The SQLSTATEs differ"
@@ -126,7 +127,7 @@ class Session:
 
 def classify(expected: Answer, actual: Answer) -> Outcome:
     if expected._replace(message="") == actual._replace(message=""):
-        return Outcome.SAME
+        return Outcome.SAME_ERROR if expected.sqlstate else Outcome.SAME
     if actual.sqlstate == SqlState.INTERNAL_ERROR:
         return Outcome.INTERNAL
     if actual.sqlstate == SqlState.QUERY_CANCELED:
@@ -158,7 +159,7 @@ def compare(
             expected = theirs.run(statement)
             actual = ours.run(statement)
             outcome = classify(expected, actual)
-            if outcome is not Outcome.SAME:
+            if outcome not in (Outcome.SAME, Outcome.SAME_ERROR):
                 entry = {
                     "file": name,
                     "outcome": outcome.name,
@@ -197,7 +198,8 @@ def run_files(directory: Path, names: Sequence[str], log: TextIO) -> Counter[Out
                 )
                 cluster.nodes[0].kill()
             shutil.rmtree(copy)
-            print(f"{name}: {counts[Outcome.SAME]} of {counts.total()} match", file=sys.stderr, flush=True)
+            matches = counts[Outcome.SAME] + counts[Outcome.SAME_ERROR]
+            print(f"{name}: {matches} of {counts.total()} match", file=sys.stderr, flush=True)
             totals += counts
     return totals
 

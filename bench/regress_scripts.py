@@ -38,7 +38,7 @@ def scheduled_files(directory: Path) -> list[str]:
 def uses_variable(text: str) -> bool:
     """Return whether a statement uses a psql variable. The upper bound of an array slice looks similar."""
     return any(
-        piece.kind == "variable" and not piece.text[1].isdigit() and text[piece.end : piece.end + 1] != "]"
+        piece.kind == "variable" and text.count("[", 0, piece.start) <= text.count("]", 0, piece.start)
         for piece in pieces(text)
     )
 

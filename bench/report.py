@@ -1,7 +1,7 @@
 """Runs the benchmarks one after another, and replaces all tables of `docs/performance.md`. `make bench` runs it.
 
 The full output of each benchmark, with its goals, is kept in `build/bench`. The page is changed only when all have
-finished, so it never mixes the figures of different machines or versions.
+finished, so it never mixes the figures of different machines or releases.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 from peer import program
-from publish import replace_between
+from publish import replace_between, text_around
 
 from txndb.versions import RELEASE
 
@@ -27,6 +27,7 @@ OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
     "hosts": "hosts.py",
     "aged": "aged.py",
+    "steady": "steady.py --minutes 6 --interval 1",
     "everyday": "everyday.py",
     "ratios": "ratios.py --seconds 3",
     "figures": "run.py",
@@ -88,6 +89,8 @@ def main() -> None:
         "--resume", action="store_true", help="run only the benchmarks that have not finished"
     )
     options = parser.parse_args()
+    for name in ("setup", *BENCHMARKS):
+        text_around(PAGE, name)  # A missing marker is reported before the long run.
     setup = describe_setup()
     setup_path = OUTPUTS / "setup.txt"
     if not options.resume:
