@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from txndb.errors import PLAN_CHANGED, SqlError, sql_error
+from txndb.limits import STATEMENT_BYTES_MAX
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.startup import error_response
@@ -141,6 +142,16 @@ def test_large_message_is_rejected_before_authentication() -> None:
     (refused,) = parser.feed(b"p" + (frontend.UNTRUSTED_BYTES_MAX + 1).to_bytes(4, "big"))
     assert isinstance(refused, Malformed)
     assert refused.error.code == "54000"
+
+
+def test_oversized_message_is_reported_only_after_its_last_byte() -> None:
+    parser = parser_after_startup()
+    message = frontend.query(" " * STATEMENT_BYTES_MAX * 2)
+    assert parser.feed(frontend.SYNC + message[:100]) == [frontend.Sync()]
+    assert parser.feed(message[100:-1]) == []
+    refused, following = parser.feed(message[-1:] + frontend.SYNC)
+    assert isinstance(refused, Malformed)
+    assert (refused.error.code, refused.fatal, following) == ("54000", False, frontend.Sync())
 
 
 def test_bind_message_with_fewer_parameters_than_it_declares_is_a_non_fatal_error() -> None:

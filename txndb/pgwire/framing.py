@@ -12,6 +12,8 @@ Invariants:
    After an invalid length or type, the next message cannot be located: `feed` returns one fatal `Malformed`, and
    nothing from then on.
 3. `feed` never raises for invalid input.
+4. A dropped message is reported only when its last byte has arrived. libpq buffers an answer that arrives while it is
+   still sending, and its asynchronous callers would then wait forever for the socket to become readable.
 
 This module neither interprets messages nor reads a socket. `server.pg.stream` and `client.wire` pass it the received
 bytes, through `FrontendParser` and `BackendParser`.
@@ -149,6 +151,7 @@ class Framer(Generic[M]):
         "_buffer",
         "_dead",
         "_decoders",
+        "_drop_error",
         "_drop_max",
         "_dropping",
         "_length_limits",
@@ -165,6 +168,7 @@ class Framer(Generic[M]):
         self._dead = False
         self._drop_max = 0
         self._dropping = 0
+        self._drop_error: Malformed | None = None
         self._utf8_decoders = decoders
         self.joined_kind = -1
         """The type byte of messages to merge, or -1 for none. When consecutive messages of this type arrive together,
@@ -198,9 +202,14 @@ class Framer(Generic[M]):
     def feed(self, data: bytes) -> list[M | Malformed]:
         """Add received bytes, and return the messages that are now complete, in order."""
         buffer = self._buffer
-        if self._dropping:
+        out: list[M | Malformed] = []
+        if self._drop_error is not None:
             dropped = min(self._dropping, len(data))
             self._dropping -= dropped
+            if self._dropping:
+                return out
+            out.append(self._drop_error)
+            self._drop_error = None
             data = data[dropped:]
         if buffer:
             buffer += data
@@ -210,7 +219,6 @@ class Framer(Generic[M]):
             buffer.clear()
         if self._dead:
             return []
-        out: list[M | Malformed] = []
         at = 0
         end = len(data)
         length_limits = self._length_limits
@@ -220,11 +228,15 @@ class Framer(Generic[M]):
             length = unpack_u32(data, at + 1)[0]
             stop = at + 1 + length
             if not 4 <= length <= length_limits.get(kind, 0):
-                out.append(self._invalid_header(kind, length))
+                invalid = self._invalid_header(kind, length)
                 if self._dead:
+                    return [*out, invalid]
+                if stop > end:
+                    self._dropping = stop - end
+                    self._drop_error = invalid
                     return out
-                self._dropping = max(stop - end, 0)
-                at = min(stop, end)
+                out.append(invalid)
+                at = stop
                 continue
             if stop > end:
                 self._need = 1 + length
