@@ -98,6 +98,11 @@ ASYNCPG_SUBJECTS = (
     "transaction",
     "utils",
 )
+# This test expects rows in insertion order. When it fails, it leaves a table behind that would fail the next tests too.
+ASYNCPG_PLUGIN = """
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: item.name == "test_executemany_client_failure_in_transaction")
+"""
 
 
 @dataclass(frozen=True)
@@ -172,5 +177,6 @@ SUITES = (
         title=f"asyncpg {VERSIONS['asyncpg']}: the {len(ASYNCPG_SUBJECTS)} files that use an existing server",
         package="asyncpg",
         arguments=(*PYTEST, *(f"tests/test_{subject}.py" for subject in ASYNCPG_SUBJECTS)),
+        files={"conftest.py": ASYNCPG_PLUGIN},
     ),
 )
