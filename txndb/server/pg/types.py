@@ -45,7 +45,7 @@ class SqlTypeIO:
         return context
 
     def bound(self, type_oid: int) -> bool:
-        """Return whether values are written as names from the session's catalog: reg* types, enums and their arrays."""
+        """Return whether values may contain names from the session's catalog, as reg* types, enums and rows do."""
         sql_type = find_type(type_oid)
         return sql_type is not None and reads_names(sql_type)
 

@@ -275,6 +275,13 @@ class CatalogNames:
         """The names and types of a composite type's attributes."""
         return as_fields(attributes_of(self.context.catalog, oid))
 
+    def field_oids(self, oid: int) -> list[tuple[int, int]]:
+        """The base type and the declared type of each attribute of a composite type. A dropped type has none."""
+        catalog = self.context.catalog
+        if catalog.by_id(type_owner(oid)) is None:
+            return []
+        return [(column.type_oid, argument_oid(catalog, column)) for column in attributes_of(catalog, oid)]
+
     def enum_number(self, oid: int, label: str) -> int:
         """Return the value of an enum label; raises 22P02 for an unknown label."""
         found = self.context.catalog.type_by_oid(oid)

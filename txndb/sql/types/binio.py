@@ -23,7 +23,6 @@ from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
     RANGE_ELEMENTS,
-    USER_TYPES,
     SqlType,
     element_of,
     find_type,
@@ -52,6 +51,8 @@ _ARRAY_HEADER: Final = struct.Struct("!iiI")
 _ARRAY_DIMENSION: Final = struct.Struct("!ii")
 _DIMENSIONS_MAX: Final = 6
 _ARRAY_ELEMENTS_MAX: Final = 0x07FFFFFF
+_FIXED_OIDS_END: Final = 10_000
+"""Type oids from here on differ between servers. As in PostgreSQL, decoders do not check them."""
 
 
 def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Encoder:
@@ -71,7 +72,7 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
     if sql_type.kind == ValueKind.INT:
         return _UINT4.pack  # oid, xid and the reg* types
     if sql_type.kind == ValueKind.RECORD:
-        return partial(_encode_record, ctx)
+        return partial(_encode_record, sql_type, ctx)
     element = element_of(sql_type)
     if element is not None:
         encode_element = binary_encoder(element, ctx)
@@ -189,7 +190,7 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
         at = at + 8 + max(size, 0)
         if size < -1 or at > len(data):
             raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, "insufficient data left in message")
-        if given != type_.oid and max(given, type_.oid) < USER_TYPES:
+        if given != type_.oid and max(given, type_.oid) < _FIXED_OIDS_END:
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH, f"binary data has type {given} instead of expected {type_.oid}"
             )
@@ -199,17 +200,31 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
     return made(values)
 
 
-def _encode_record(ctx: EvalContext, value: tuple[Datum, ...]) -> bytes:
+def _encode_record(sql_type: SqlType, ctx: EvalContext, value: tuple[Datum, ...]) -> bytes:
     """Encode the number of fields, then each field's type and bytes."""
     parts = [_INT4.pack(len(value))]
-    for item, type_ in zip(value, field_types(value), strict=True):
-        parts.append(_UINT4.pack(type_.oid))
+    types = field_types(value)
+    for item, type_, oid in zip(value, types, _field_oids(sql_type, ctx, types), strict=True):
+        parts.append(_UINT4.pack(oid))
         if item is None:
             parts.append(b"\xff\xff\xff\xff")
         else:
             data = binary_encoder(type_, ctx)(item)
             parts += (_INT4.pack(len(data)), data)
     return b"".join(parts)
+
+
+def _field_oids(sql_type: SqlType, ctx: EvalContext, types: tuple[SqlType, ...]) -> list[int]:
+    """Return the type oids to send for a row whose fields have the base types `types`.
+
+    Drivers compare them with pg_attribute, so a field that was declared with a domain needs the domain's oid. A row
+    from a cursor may be older than the last change to its type, and then keeps its base types.
+    """
+    base_oids = [type_.oid for type_ in types]
+    if sql_type.category != "C" or ctx.names is None:
+        return base_oids
+    declared = ctx.names.field_oids(sql_type.oid)
+    return [oid for _, oid in declared] if [base for base, _ in declared] == base_oids else base_oids
 
 
 def _encode_array(value: list[Datum], element_oid: int, encode: Encoder) -> bytes:
@@ -243,7 +258,7 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Datum]
     count, _, element_oid = _ARRAY_HEADER.unpack_from(data)
     if not 0 <= count <= _DIMENSIONS_MAX:
         raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, f"invalid number of dimensions: {count}")
-    element = find_type(element_oid)
+    element = find_type(element_oid) if element_oid < _FIXED_OIDS_END else expected.base
     if element is None or (element_oid != expected.oid and element.kind != expected.kind):
         raise sql_error(
             SqlState.DATATYPE_MISMATCH,

@@ -31,6 +31,9 @@ class Names(Protocol):
     def fields(self, oid: int) -> tuple[tuple[str, Any], ...]:
         """The names and types of a composite type's attributes."""
 
+    def field_oids(self, oid: int) -> list[tuple[int, int]]:
+        """The base type and the declared type of each attribute of a composite type. A dropped type has none."""
+
     def enum_number(self, oid: int, label: str) -> int:
         """Return the integer that represents an enum label internally. Raise 22P02 for an unknown label."""
 

@@ -374,9 +374,9 @@ def names_objects(sql_type: SqlType) -> bool:
 
 
 def reads_names(sql_type: SqlType) -> bool:
-    """Whether the type's text form consists of catalog names, as for the reg* and enum types."""
+    """Whether the type's text form may contain catalog names, as for the reg* and enum types, and rows of them."""
     oid = sql_type.element or sql_type.oid
-    return oid in REG_OIDS or oid >= USER_TYPES
+    return oid in REG_OIDS or oid >= USER_TYPES or oid == RECORD.oid
 
 
 def row_type(fields: Iterable[tuple[SqlType, str]]) -> SqlType:
