@@ -43,6 +43,7 @@ from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import guard_subqueries, outer_aggregate, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
+from txndb.sql.binder.void_params import without_void_params
 from txndb.sql.binder.windows import Windows, bind_call
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.arrays import accumulated
@@ -724,6 +725,7 @@ class ExprBinder:
         special = _SPECIAL.get(name) if len(node.name) == 1 else None
         if special is not None:
             return special(self, node)
+        node = without_void_params(self, node)
         own = bind_routine(self, node)
         if own is not None:
             if isinstance(own, SetCall):

@@ -20,6 +20,7 @@ from txndb.sql.binder.fields import spread_rows
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.binder.srf import join_function_scan
 from txndb.sql.binder.user_aggregates import called_id
+from txndb.sql.binder.void_params import without_void_params
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.functions.json_records import ROW_FUNCTIONS
 from txndb.sql.parse import ast
@@ -103,6 +104,7 @@ def _bind(
     st = exprs.st
     name = _name(call)
     if isinstance(call, ast.FunctionCall):
+        call = without_void_params(exprs, call)
         own = _of_user(exprs, item, call, defined)
         if own is not None:
             return [own]

@@ -20,6 +20,7 @@ from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.binder.merge import bind_merge
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.binder.void_params import untype_void_params
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import TableDesc
@@ -209,6 +210,7 @@ def _bind_modification(bind_context: BindContext, node: ast.Statement) -> Rewrit
 
 
 def _bind_call(bind_context: BindContext, node: CallProcedure) -> Rewritten:
+    untype_void_params(bind_context)
     call = bind_routine(
         ExprBinder(bind_context, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True
     )

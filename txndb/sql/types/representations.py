@@ -526,7 +526,9 @@ BOOL: Final = Representation(
 )
 BYTEA: Final = Representation(ValueKind.BYTES, -1, parse_bytea, format_bytea, bytes, bytes)
 UUID: Final = Representation(ValueKind.UUID, 16, parse_uuid, format_uuid, bytes, _decode_uuid)
-VOID: Final = Representation(ValueKind.VOID, 4, lambda text, ctx: "", lambda value: "", lambda value: b"")
+VOID: Final = Representation(
+    ValueKind.VOID, 4, lambda text, ctx: "", lambda value: "", lambda value: b"", lambda data: ""
+)
 
 INT2: Final = _integer("smallint", _INT2)
 INT4: Final = _integer("integer", _INT4)
