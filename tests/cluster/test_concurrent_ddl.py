@@ -30,10 +30,15 @@ def sqlstate_of(world, task):
 
 
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "READ COMMITTED"])
-def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(world, isolation):
+@pytest.mark.parametrize("has_savepoint", [False, True])
+def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(
+    world, isolation, has_savepoint
+):
     older, holder, younger = (world.connect(number) for number in (1, 2, 3))
     for session in (older, holder, younger):
         world.execute(session, f"BEGIN ISOLATION LEVEL {isolation}")
+        if has_savepoint:  # pgloader puts one before each statement.
+            world.execute(session, "SAVEPOINT before_index")
         world.wait(0.01)
     world.execute(holder, "CREATE INDEX b ON t (v)")
     waiting = [
@@ -49,6 +54,18 @@ def test_transactions_that_index_one_table_wait_for_each_other_and_all_commit(wo
     world.at(2, "INSERT INTO t VALUES (2, 20)")
     by_index = "SET enable_seqscan = off", "SELECT k FROM t WHERE v + 1 IN (11, 21) ORDER BY k"
     assert world.at(3, *by_index) == [(1,), (2,)]
+
+
+def test_create_index_that_is_repeated_after_a_rollback_to_a_savepoint_goes_before_a_waiting_one(world):
+    older, holder = world.connect(1), world.connect(2)
+    world.execute(older, "BEGIN")
+    world.wait(0.01)
+    world.execute(holder, "BEGIN", "SAVEPOINT s", "CREATE INDEX undone ON t (v)", "ROLLBACK TO s")
+    waiting = start_statements(world, older, "CREATE INDEX a ON t (v)", "COMMIT")
+    world.wait(0.5)
+    world.finish(start_statements(world, holder, "CREATE INDEX b ON t (v)", "COMMIT"), bound_s=5)
+    world.finish(waiting, bound_s=5)
+    assert world.at(3, INDEX_NAMES) == [("a",), ("b",)]
 
 
 def test_create_index_waiting_for_another_obeys_lock_timeout_and_proceeds_after_a_rollback(world):

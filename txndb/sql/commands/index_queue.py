@@ -4,6 +4,9 @@ Each of them replaces the table's descriptor, so only one of two concurrent ones
 therefore locks the descriptor's key before it adds the table to its read set. A waiter is thus no user of the table: it
 survives the holder's commit, and then moves to the catalog version that has the holder's index (rule D9).
 
+A rollback to a savepoint keeps the lock in shared mode. It also keeps the table in the read set, so other DDL could not
+commit before that transaction ends anyway, unless it aborted it.
+
 Nothing here affects safety, so it does not matter if the name refers to another table after the wait.
 """
 
@@ -25,8 +28,6 @@ ENDLESS_GRACE_US: Final = 365 * 86_400_000_000
 
 async def wait_for_other_index_builds(session: Session, block: Block, node: ast.CreateIndex) -> None:
     """Wait until no other open transaction has created an index on this table, and make later ones wait."""
-    if block.savepoints:
-        return  # ROLLBACK TO would keep a shared lock, which would block others for nothing.
     can_be_waited_for = block.has_used_catalog or bool(session.context.locks.held())
     context = await ddl_context(session, block, "CREATE INDEX")
     table = _table_to_change(context, node)
