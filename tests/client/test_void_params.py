@@ -40,3 +40,8 @@ def test_cast_to_void_removes_a_parameter_from_a_call_but_not_a_literal(client):
     result = client.pgconn.exec_params(b"SELECT abs($1::void, -7)", [b""], param_formats=[1])
     assert (result.error_message, result.get_value(0, 0)) == (b"", b"7")
     assert client.execute("SELECT num_nonnulls(''::void, 1)").fetchone() == (2,)
+
+
+def test_void_parameter_is_not_removed_from_a_call_with_aggregate_syntax(client):
+    result = client.pgconn.exec_params(b"SELECT mode($1) WITHIN GROUP (ORDER BY 1)", [None], [VOID.oid])
+    assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == b"42883"

@@ -15,6 +15,8 @@ from txndb.sql.types.core import VOID
 
 def without_void_params(binder: BindsExprs, call: ast.FunctionCall) -> ast.FunctionCall:
     """Return a function call without the arguments that are the client's void parameters."""
+    if call.within or call.order_by or call.distinct or call.filter is not None or call.over is not None:
+        return call
     args = tuple(arg for arg in call.args if not _is_void_param(binder, arg))
     return (
         call

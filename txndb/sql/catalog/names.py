@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -280,7 +281,11 @@ class CatalogNames:
         catalog = self.context.catalog
         if catalog.by_id(type_owner(oid)) is None:
             return []
-        return [(column.type_oid, argument_oid(catalog, column)) for column in attributes_of(catalog, oid)]
+        key = ("field oids", oid)
+        if key not in catalog.derived:  # This is called for each row of a result.
+            columns = attributes_of(catalog, oid)
+            catalog.derived[key] = [(column.type_oid, argument_oid(catalog, column)) for column in columns]
+        return cast("list[tuple[int, int]]", catalog.derived[key])
 
     def enum_number(self, oid: int, label: str) -> int:
         """Return the value of an enum label; raises 22P02 for an unknown label."""
