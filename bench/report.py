@@ -27,7 +27,6 @@ OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
     "hosts": "hosts.py",
     "aged": "aged.py",
-    "steady": "steady.py --minutes 6 --interval 1",
     "everyday": "everyday.py",
     "ratios": "ratios.py --seconds 3",
     "figures": "run.py",
