@@ -6,6 +6,7 @@ import re
 import subprocess
 import tempfile
 import time
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
@@ -14,7 +15,10 @@ import psycopg
 
 from txndb.tools.localcluster import LocalNode
 
-ROWS, RANGES, CLIENTS, SECONDS, ROUNDS = 20_000, 4, 64, 2, 5
+ROWS, CLIENTS, SECONDS, ROUNDS = 20_000, 64, 2, 5
+RANGES = 5
+"""With the system range, this gives each of two processes three ranges."""
+SPREAD_TIMEOUT_S = 30
 KEY = f"\\set id random(0, {ROWS - 2000})\n"
 REPORT = (
     "SELECT id % 10, sum(balance), string_agg(upper(name), ',' ORDER BY name DESC) "
@@ -29,6 +33,12 @@ WORKLOADS = {
 }
 
 
+def count_leases(connection: psycopg.Connection[tuple[object, ...]]) -> list[int]:
+    """Return how many of the table's ranges each process serves."""
+    ranges = connection.execute("SHOW RANGES FROM TABLE accounts")
+    return list(Counter(leaseholder for _, _, _, leaseholder, *_ in ranges).values())
+
+
 def load(url: str, processes: int) -> None:
     """Load the table, and wait until its ranges are spread evenly over the processes."""
     with psycopg.connect(url, autocommit=True) as connection:
@@ -39,8 +49,10 @@ def load(url: str, processes: int) -> None:
         for key in range(ROWS // RANGES, ROWS, ROWS // RANGES):
             connection.execute(f"ALTER TABLE accounts SPLIT AT VALUES ({key})")
         connection.execute("ANALYZE")
-        counts = "SELECT count(*) FROM txndb_internal.replicas GROUP BY node_id"
-        while connection.execute(counts).fetchall() != [(RANGES // processes,)] * processes:
+        deadline_s = time.monotonic() + SPREAD_TIMEOUT_S
+        while len(counts := count_leases(connection)) < processes or max(counts) - min(counts) > 1:
+            if time.monotonic() > deadline_s:
+                raise SystemExit(f"The table's ranges did not spread evenly over the processes: {counts}.")
             time.sleep(0.2)
 
 
