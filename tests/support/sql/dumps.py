@@ -6,8 +6,9 @@ import subprocess
 from pathlib import Path
 
 import psycopg
+import pytest
 
-from tests.support.postgres.server import postgres_program
+from tests.support.postgres.server import NOT_INSTALLED, find_postgres, postgres_program
 
 SCRIPT = Path(__file__).with_name("everything.sql").read_bytes()
 RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
@@ -15,6 +16,8 @@ RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_na
 
 
 def run(program: str, url: str, *options: str, given: bytes = b"") -> bytes:
+    if find_postgres() is None:
+        pytest.skip(NOT_INSTALLED)
     done = subprocess.run([postgres_program(program), "-d", url, *options], input=given, capture_output=True)
     assert (done.returncode, done.stderr.decode()) == (0, "")
     return done.stdout
