@@ -36,7 +36,7 @@ def program(name: str) -> Path | None:
 
 @contextmanager
 def postgresql(round_trip_s: float = 0.0, standbys: tuple[str, ...] = STANDBYS) -> Iterator[str | None]:
-    """Run the three servers and yield the primary's URL, or None if PostgreSQL is not installed.
+    """Run a primary and its standbys, and yield the primary's URL, or None if PostgreSQL is not installed.
 
     `round_trip_s` is added between the primary and its standbys.
     """
