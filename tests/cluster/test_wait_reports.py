@@ -8,11 +8,12 @@ from contextlib import suppress
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
-from txndb.errors import RetryError, SqlError
+from txndb.errors import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
 from txndb.sim.clients import SimConnection
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.session.api import Notice
+from txndb.sql.session.registry import Sessions
 from txndb.sql.session.session import Session
 from txndb.versions import Since
 
@@ -157,3 +158,77 @@ def test_contention_table_is_limited_in_size_and_age_and_is_per_node_at_an_old_c
     assert world.at(2, summary) == [(0, None)]
     monkeypatch.setattr(contention, "REMEMBERED_US", 1000)
     assert world.at(1, summary) == [(0, None)]
+
+
+@pytest.mark.parametrize("timeout_ms, notice_count", [(1500, 0), (2000, 0), (2500, 1)])
+@pytest.mark.parametrize("locking", [WRITE, "SELECT pg_advisory_xact_lock(1)"])
+def test_lock_timeout_names_the_idle_transaction(locking, timeout_ms, notice_count):
+    world = leased()
+    waiter, notices = listening(world, 3)
+    [(pid,)] = world.execute(world.connect(2), "BEGIN", locking, "SELECT pg_backend_pid()")
+    with pytest.raises(TxndbError) as timeout:
+        world.execute(waiter, f"SET lock_timeout = {timeout_ms}", locking)
+    assert timeout.value.code == "55P03"
+    assert f"process {pid}, which is idle in a transaction" in timeout.value.detail
+    assert f"pg_terminate_backend({pid})" in timeout.value.hint
+    assert len(notices) == notice_count
+    with pytest.raises(TxndbError) as later:
+        world.execute(waiter, "SET lock_timeout = 10", locking)
+    assert "idle" not in later.value.detail
+
+
+@pytest.fixture
+def surveys(monkeypatch):
+    """Record each time that a node collects the activity of the whole cluster."""
+    calls = []
+    survey = Sessions.survey
+
+    async def record(sessions):
+        calls.append(sessions)
+        return await survey(sessions)
+
+    monkeypatch.setattr(Sessions, "survey", record)
+    return calls
+
+
+def test_many_waiting_sessions_get_their_notices_from_one_survey_a_second(surveys):
+    world = leased()
+    waiters = [listening(world, 3) for _ in range(120)]
+    world.execute(world.connect(2), "BEGIN", WRITE)
+    for connection, _ in waiters:
+        world.execute(connection, "BEGIN")
+    for connection, _ in waiters:
+        world.start(connection.execute(WRITE))
+        world.wait(0.015)
+    world.wait(2.2)
+    assert [len(notices) for _, notices in waiters] == [1] * len(waiters)
+    assert len(surveys) <= 5
+
+
+def test_calls_of_pg_blocking_pids_share_a_survey_only_within_a_statement(surveys):
+    world = leased()
+    holder = world.connect(2)
+    [(pid,)] = world.execute(holder, "BEGIN", WRITE, "SELECT pg_backend_pid()")
+    waiting = world.start(world.connect(3).execute(WRITE))
+    world.wait(0.1)
+    blocked = "SELECT pg_blocking_pids(pid)::text FROM pg_stat_activity WHERE pg_blocking_pids(pid) <> '{}'"
+    assert world.at(1, blocked) == [(f"{{{pid}}}",)]
+    assert len(surveys) == 2
+    world.execute(holder, "COMMIT")
+    world.finish(waiting)
+    assert world.at(1, blocked) == []
+
+
+def test_loop_that_polls_pg_blocking_pids_sees_a_new_wait():
+    world = leased()
+    waiter = world.connect(3)
+    [(pid,)] = world.execute(waiter, "SELECT pg_backend_pid()")
+    world.execute(world.connect(2), "BEGIN", WRITE)
+    loop = f"DO $$ BEGIN WHILE pg_blocking_pids({pid}) = '{{}}' LOOP PERFORM pg_sleep(0.01); END LOOP; END $$"
+    polling = world.start(world.connect(1).execute(loop))
+    world.wait(0.2)
+    assert not polling.done()
+    world.start(waiter.execute(WRITE))
+    world.wait(0.2)
+    assert polling.done()
+    world.finish(polling)

@@ -35,7 +35,7 @@ import enum
 import struct
 from bisect import insort
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Final
 
@@ -52,6 +52,8 @@ from txndb.ranges.pointlocks import PointLocks
 from txndb.ranges.spans import HeldSpans
 
 WOUND_CAUSES_MAX = 1024
+LISTED_WAITERS_MAX = 64
+"""The longest queue for which `LockTable.blockers` lists all requests ahead of a waiter."""
 MANY_KEYS = 64
 """For more keys than this, first check whether a single span covers them all."""
 WALKED_POINTS_MAX = 1024
@@ -711,16 +713,24 @@ class LockTable:
         )
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
-        """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue."""
+        """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue.
+
+        In a long queue, the lists of all waiters would have quadratic size. The result then has only the holders, or
+        else the first request ahead. A deadlock with a later request shows when those have ended.
+        """
+        if len(self.queue) > LISTED_WAITERS_MAX:
+            return list(self.obstacles(waiter, ahead_max=1))
         return list(dict.fromkeys([*self.holders(waiter), *(ahead.entry for ahead in self.ahead_of(waiter))]))
 
-    def obstacles(self, request: LockRequest) -> dict[LockEntry, bytes]:
+    def obstacles(self, request: LockRequest, ahead_max: int | None = None) -> dict[LockEntry, bytes]:
         """Return the holders that block a request, or else the entries queued ahead of it, each with a key."""
-        return self.holders(request) or {ahead.entry: request.items[0][0] for ahead in self.ahead_of(request)}
+        if holders := self.holders(request):
+            return holders
+        return {ahead.entry: request.items[0][0] for ahead in islice(self.ahead_of(request), ahead_max)}
 
     def conflict_of(self, request: LockRequest) -> Conflict | None:
         """Describe a request's conflict with the first entry in its way."""
-        for blocker, key in self.obstacles(request).items():
+        for blocker, key in self.obstacles(request, ahead_max=1).items():
             return request.conflict_with(blocker, key)
         return None
 

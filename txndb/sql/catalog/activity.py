@@ -6,6 +6,7 @@ same instant. Times are microseconds since the Unix epoch.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -150,12 +151,15 @@ class ClusterActivity(msgspec.Struct):
             waiter = owners.get(lock.attempt)
             if waiter is not None and waiter.asking:  # an abandoned request stays in its queue
                 found[waiter.process_id] += [owners[a].process_id for a in lock.blockers if a in owners]
+        holders: dict[AdvisoryLock, list[int]] = defaultdict(list)
+        for one in self.sessions:
+            for held in one.advisory:
+                holders[held].append(one.process_id)
         for one in self.sessions:
             if one.wants is not None:
                 name, shared = one.wants
-                against = {(name, False), (name, not shared)}
-                holders = [other for other in self.sessions if not against.isdisjoint(other.advisory)]
-                found[one.process_id] += [other.process_id for other in holders if other is not one]
+                conflicting = dict.fromkeys(holders[name, False] + holders[name, not shared])
+                found[one.process_id] += [other for other in conflicting if other != one.process_id]
         return found
 
     def deadlocked(self) -> list[int]:

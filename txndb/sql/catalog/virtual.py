@@ -208,6 +208,8 @@ class SessionInfo(msgspec.Struct):
     running: RunningTransaction | None = None
     survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)
     """The activity of the cluster's sessions when this session last fetched it."""
+    blocking: tuple[float, dict[int, list[int]]] | None = None
+    """The blockers of each process as the running statement has last fetched them, after the loop time of that."""
     last_values: dict[int, int] = {}
     """The last value of each sequence that was used, as pg_sequences last read them."""
     progress: IndexProgress | None = None

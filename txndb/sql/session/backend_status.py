@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
@@ -18,6 +19,7 @@ from txndb.sql.session.registry import PendingWait
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.wait_notices import NOTICE_AFTER_US
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sqlstate import SqlState
 
@@ -34,6 +36,7 @@ class BackendStatus:
         self._opened_us = self._context.services.wall_us()
         self.query = ""
         """The text of the latest query."""
+        self._redact = lru_cache(maxsize=1)(for_log)
         self._context.info.query = lambda: self.query
         self.on_end: Callable[[], None] | None = None
         """Called to notify the connection that another session has terminated this one."""
@@ -90,7 +93,7 @@ class BackendStatus:
             client=info.connection.client,
             tls=info.connection.tls,
             state=state,
-            query=for_log(self.query[:QUERY_CHARS]),
+            query=self._redact(self.query[:QUERY_CHARS]),
             opened_us=self._opened_us,
             query_us=guard.began_us,
             changed_us=max(self._opened_us, guard.began_us, guard.ended_us),
@@ -153,8 +156,14 @@ class BackendStatus:
         return None
 
     def explain_wait(self, notice: Notice) -> None:
-        """Send the running statement's only notice about a wait."""
+        """Tell the client why its statement waits, in a notice and in the error of a later lock timeout.
+
+        If that error is due within a second, the notice is left out.
+        """
         self._explained_us = self._guard.began_us
+        self._guard.wait_notice = notice
+        if 0 < self._context.timeouts.lock_us <= 2 * NOTICE_AFTER_US:
+            return
         min_level = MESSAGE_LEVELS[self._context.settings.get("client_min_messages")]
         if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:
             self.send_notice(notice)

@@ -25,6 +25,7 @@ from txndb.errors import ClientGoneError, OverloadedError, QueryCanceledError, S
 from txndb.sql.large_values import (
     CHARGED,
 )
+from txndb.sql.session.api import Notice
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
@@ -62,6 +63,8 @@ class Guard:
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
+        self.wait_notice: Notice | None = None
+        """The explanation of the running statement's wait, which is added to its error after a lock timeout."""
 
     @property
     def runs(self) -> bool:
@@ -151,6 +154,11 @@ class Guard:
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.redact_error(failure)
+            if self.wait_notice is not None and failure.code == SqlState.LOCK_NOT_AVAILABLE:
+                failure.detail = (
+                    f"{failure.detail} The statement has been {self.wait_notice.message}.".lstrip()
+                )
+                failure.hint = failure.hint or self.wait_notice.hint
             raise
         except asyncio.CancelledError:
             error = self._interrupt_reason
@@ -164,6 +172,8 @@ class Guard:
             raise await self._transactions.failed(error) from None
         finally:
             self._task = None
+            self.wait_notice = None
+            self._context.info.blocking = None
             self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()

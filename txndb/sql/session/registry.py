@@ -23,6 +23,8 @@ from txndb.sql.types.core import BOOL, INT4, INT8, array_of
 from txndb.sqlstate import SqlState
 
 POLL_INTERVAL_S: Final = 0.05
+BLOCKERS_REUSE_S: Final = 0.1
+"""A statement's calls of pg_blocking_pids share a survey for this long, because queries call it for every session."""
 
 
 class PendingWait(NamedTuple):
@@ -66,7 +68,7 @@ class RegisteredSession(Protocol):
         """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
 
     def explain_wait(self, notice: Notice) -> None:
-        """Send the running statement's only notice about a wait."""
+        """Tell the client why its statement waits, once for each statement."""
 
     def is_running_for(self, owner: Owner) -> bool:
         """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
@@ -154,9 +156,10 @@ class Sessions:
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()
+        blocking = survey.blocking()
         for session, request in waiting.items():
             if session.process_id in victims and session.no_wound_request() == request:
-                blockers = ", ".join(map(str, survey.blocking()[session.process_id]))
+                blockers = ", ".join(map(str, blocking[session.process_id]))
                 detail = f"Process {session.process_id} waits for a row; blocked by process {blockers}."
                 session.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
                 attempt_id, _ = request
@@ -208,8 +211,12 @@ async def _has_ended(sessions: ClusterSessions, process_id: int, within_s: float
 
 def _blocking_pids(context: CatalogContext, process_id: int) -> Datum:
     async def find() -> list[int]:
-        survey = await context.info.backend.sessions.survey()
-        return survey.blocking().get(process_id, [])
+        info = context.info
+        loop = asyncio.get_running_loop()
+        if info.blocking is None or loop.time() - info.blocking[0] > BLOCKERS_REUSE_S:
+            blockers = (await info.backend.sessions.survey()).blocking()
+            info.blocking = loop.time(), blockers
+        return list(info.blocking[1].get(process_id, ()))
 
     return wait(find())
 

@@ -20,6 +20,8 @@ IDLE_US_MIN: Final = 500_000
 """A transaction that has paused for less than this is merely between two statements."""
 POLL_S: Final = 0.1
 POLLS_MAX: Final = 10
+MANY_SESSIONS: Final = 100
+"""A survey costs every node time for each session. With more sessions than this, a node makes only one a second."""
 
 Waits = dict[RegisteredSession, PendingWait]
 
@@ -45,7 +47,10 @@ async def watch(sessions: Sessions, waits: Waits, wall_us: Callable[[], int]) ->
             else:
                 waits[session] = wait
         if stuck:
-            _explain(stuck, await sessions.survey(), wall_us())
+            survey = await sessions.survey()
+            _explain(stuck, survey, wall_us())
+            if len(survey.sessions) > MANY_SESSIONS:
+                return
 
 
 def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
