@@ -27,9 +27,11 @@ from xml.etree import ElementTree
 import click
 import psycopg
 from client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
-from peer import postgresql
 
 from txndb.tools.localcluster import LocalCluster
+
+sys.path.append(str(ROOT))
+from tests.support.postgres.server import NOT_INSTALLED, find_postgres, temporary_postgres
 
 SUITE_TIMEOUT_S = 1800
 # SQLAlchemy appends the driver and the server's version to the name of each test class.
@@ -154,9 +156,9 @@ def read_report(report: Path) -> Results:
 def passed_on_postgresql(workspace: Workspace, suite: Suite, *, reuse: bool) -> set[str]:
     report = workspace.result_path(suite, "postgresql.xml")
     if not (reuse and report.exists()):
-        with postgresql(standbys=()) as url:
-            if url is None:
-                raise click.ClickException("PostgreSQL's server is not installed")
+        if find_postgres() is None:
+            raise click.ClickException(NOT_INSTALLED)
+        with temporary_postgres() as url:
             workspace.run(suite, url, report)
     passed = read_report(report).passed
     if not passed:

@@ -24,6 +24,7 @@ SETTINGS = f"""
 listen_addresses = '{HOST}'
 unix_socket_directories = ''
 shared_buffers = 256MB
+synchronous_standby_names = 'ANY 1 ({", ".join(STANDBYS)})'
 """
 TIMEOUT_S = 60
 
@@ -35,8 +36,8 @@ def program(name: str) -> Path | None:
 
 
 @contextmanager
-def postgresql(round_trip_s: float = 0.0, standbys: tuple[str, ...] = STANDBYS) -> Iterator[str | None]:
-    """Run a primary and its standbys, and yield the primary's URL, or None if PostgreSQL is not installed.
+def postgresql(round_trip_s: float = 0.0) -> Iterator[str | None]:
+    """Run the three servers and yield the primary's URL, or None if PostgreSQL is not installed.
 
     `round_trip_s` is added between the primary and its standbys.
     """
@@ -64,19 +65,16 @@ def postgresql(round_trip_s: float = 0.0, standbys: tuple[str, ...] = STANDBYS) 
         run("initdb", "-D", "primary", "-A", "trust", "-U", "postgres")
         with Path(home, "primary", "postgresql.conf").open("a") as settings:
             settings.write(SETTINGS)
-            if standbys:
-                settings.write(f"synchronous_standby_names = 'ANY 1 ({', '.join(standbys)})'\n")
         port = start("primary")
         url = f"postgresql://postgres@{HOST}:{port}/postgres"
-        for name in standbys:
+        for name in STANDBYS:
             run("pg_basebackup", "-d", url, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
             if round_trip_s:
                 delayed_port = running.enter_context(delayed(port, round_trip_s))
                 with Path(home, name, "postgresql.auto.conf").open("a") as settings:
                     settings.write(f"primary_conninfo = 'user=postgres host={HOST} port={delayed_port}'\n")
             start(name)
-        if standbys:
-            wait_for_standbys(url)
+        wait_for_standbys(url)
         yield url
 
 
