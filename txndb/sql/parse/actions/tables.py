@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, keywords
-from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.ast.partitions import PartitionBy
@@ -373,6 +373,10 @@ def like_table(
 
 def table_primary_key(ctx: ParseContext, pos: int, columns: list[str], *storage: Any) -> ast.Constraint:
     return ast.PrimaryKey(None, tuple(columns), storage=index_storage(*storage), pos=pos)
+
+
+def key_with_include(ctx: ParseContext, pos: int, *parts: Any) -> NoReturn:
+    unsupported("INCLUDE in a primary key or unique constraint is", pos)
 
 
 def table_unique(
