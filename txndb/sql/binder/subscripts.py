@@ -68,7 +68,7 @@ def _sliced(binder: BindsExprs, places: list[Place]) -> tuple[arrays.Pattern, li
 
 
 def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
-    """Bind the subscripts of a JSONB value as a path of text keys."""
+    """Bind the subscripts of a JSONB value as a path of keys and array indexes."""
     keys = []
     for place in places:
         if isinstance(place, ast.Slice):
@@ -83,8 +83,12 @@ def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
                 hint="jsonb subscript must be coercible to either integer or text.",
                 position=place.index.pos,
             )
-        keys.append(coerce(binder.st, bound, TEXT, Coercion.EXPLICIT))
+        keys.append(bound)
     return keys
+
+
+def _as_text(binder: BindsExprs, keys: list[Expr]) -> list[Expr]:
+    return [coerce(binder.st, key, TEXT, Coercion.EXPLICIT) for key in keys]
 
 
 def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
@@ -107,7 +111,8 @@ def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Ex
     inner, places = _places(node)
     base = base or binder.bind(inner)
     if base.type.oid == JSONB.oid:
-        return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
+        path = _as_text(binder, _keys(binder, places))
+        return _call(JSONB, "jsonb_subscript", [base, *path], access.subscripted)
     if base.type.oid == HSTORE.oid:
         return _call(TEXT, "hstore_subscript", [base, _hstore_key(binder, places)], hstore.fetch)
     if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
@@ -153,8 +158,11 @@ def bind_assignment(
     """
     _, places = _places(target)
     if column.oid == JSONB.oid:
-        args = [old, value(JSONB), *_keys(binder, places)]
-        return _call(column, "jsonb_subscript_assign", args, access.assign, strict=False)
+        new = value(JSONB)
+        keys = _keys(binder, places)
+        assign = partial(access.assign, empty="[]" if keys[0].type.category == "N" else "{}")
+        args = [old, new, *_as_text(binder, keys)]
+        return _call(column, "jsonb_subscript_assign", args, assign, strict=False)
     if column.oid == HSTORE.oid:
         args = [old, value(TEXT), _hstore_key(binder, places)]
         return _call(column, "hstore_subscript_assign", args, hstore.assign, strict=False)

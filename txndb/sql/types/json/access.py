@@ -390,11 +390,11 @@ def insert_path(text: str, path: list[str | None], new: str, after: bool = False
     return dump(_changed(value, path, put)) if path else text
 
 
-def assign(text: str | None, new: str | None, *steps: str | None) -> str:
-    """Implement `column[a][b]… = value`, creating missing containers along the path."""
+def assign(text: str | None, new: str | None, *steps: str | None, empty: str = "{}") -> str:
+    """Implement `column[a][b]… = value`, creating missing containers along the path. NULL counts as `empty`."""
     if None in steps:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "jsonb subscript in assignment must not be null")
-    value = _MISSING if text is None else load(text)
+    value = load(empty if text is None else text)
     return dump(_assigned(value, [s for s in steps if s is not None], load(new or "null")))
 
 
@@ -403,7 +403,7 @@ def _assigned(value: Any, steps: list[str], new: Any) -> Any:
         return new
     step, *rest = steps
     index = path_index(step)
-    if value is _MISSING or value is None:
+    if value is _MISSING:
         value = {} if index is None else []
     if type(value) is dict:
         return {**value, step: _assigned(value.get(step, _MISSING), rest, new)}
