@@ -72,6 +72,7 @@ ParkedLockRequest = tuple[Hashable, LockingRequest]
 
 _pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
+_age_of = attrgetter("age")
 
 
 class EntryState(enum.IntEnum):
@@ -484,7 +485,10 @@ class LockTable:
         if len(items) == 1 and items[0][1] is None and items[0][0] in exclusive:  # it has no other holder
             contended = {exclusive[items[0][0]]: items[0][0]}
         else:
-            contended = dict(self._holders(request))
+            contended = {}
+            for item in items:
+                contended.update(dict.fromkeys(self._holders_of_points(item), item[0]))
+            contended.update(self._holders_of_spans(request))
         contended.pop(request.entry, None)
         return contended
 
@@ -740,6 +744,8 @@ class LockTable:
         again = True
         while again:
             again = False
+            youngest_span_age = max(map(_age_of, chain(*self._span_holders.values())), default=None)
+            examined: set[Hashable] = set()
             for waiter in self._by_key.not_behind_older(exclusive):
                 key, end, _ = waiter.items[0]
                 if (
@@ -750,12 +756,35 @@ class LockTable:
                 ):
                     continue
                 before = len(self.wounded)
-                blocked = self._wound_conflicting(waiter) or self._older_waits(waiter)
+                if self._may_have_victim(waiter, examined, youngest_span_age):
+                    blocked = self._wound_conflicting(waiter)
+                else:
+                    blocked = any(holder is not waiter.entry for holder, _ in self._holders(waiter))
+                blocked = blocked or self._older_waits(waiter)
                 if not blocked:
                     self._take(waiter)
                 if not blocked or len(self.wounded) != before:
                     again = True  # the queue changed under the loop: start over
                     break
+
+    def _may_have_victim(
+        self, waiter: Waiter, examined: set[Hashable], youngest_span_age: Age | None
+    ) -> bool:
+        """Whether `pump` must look for a holder that the waiter wounds. Otherwise one blocker is enough, which saves
+        comparing hundreds of waiters with hundreds of shared holders.
+
+        `examined` collects the requests of the older waiters. They have wounded nobody, so an equal request of a
+        younger waiter will not either.
+        """
+        if waiter.grace_us:
+            return False
+        request = (waiter.entry.no_wound, *waiter.items)
+        if request in examined:
+            return False
+        examined.add(request)
+        if youngest_span_age is None or waiter.order < youngest_span_age:
+            return True
+        return any(map(self._holders_of_points, waiter.items))
 
     def _take(self, waiter: Waiter) -> None:
         self._dequeue([waiter])
