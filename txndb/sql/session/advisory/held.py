@@ -34,12 +34,14 @@ SessionCounts = dict[tuple[bytes, bool], int]
 class AdvisoryWaiter:
     """A listener for the release of a lock."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_in_turn: Callable[[], bool]) -> None:
         self.free = asyncio.Event()
+        self._is_in_turn = is_in_turn
 
     def take(self, notification: Notification) -> None:
         """Wake the waiter: the lock was released."""
-        self.free.set()
+        if self._is_in_turn():
+            self.free.set()
 
 
 class AdvisoryLocks:
@@ -161,17 +163,23 @@ class AdvisoryLocks:
         notifications = self._notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
-        waiter = AdvisoryWaiter()
-        waited = False
+        holds_locks = bool(self._acquisition_numbers)
+
+        def is_in_turn() -> bool:
+            # A shared request or a holder may pass the queue, and only a holder can be part of a deadlock.
+            return request.shared or holds_locks or not table.is_behind_local_waiter(holder)
+
+        waiter = AdvisoryWaiter(is_in_turn)
+        blockers: list[SessionId] = []
         self.wanted = request.name, request.shared
         notifications.begin(NO_DATABASE, request.name.hex(), waiter)
         try:
             while True:
                 waiter.free.clear()
-                blockers = await table.take(request.name, holder, waits=True, waited=waited)
-                waited = True
-                if not blockers:
-                    return
+                if is_in_turn():
+                    blockers = await table.take(request.name, holder, waits=True, waited=bool(blockers))
+                    if not blockers:
+                        return
                 left_s = until_s - clock()
                 if left_s <= 0:
                     raise LockTimeoutError
@@ -179,7 +187,7 @@ class AdvisoryLocks:
                     async with asyncio.timeout(min(left_s, POLL_INTERVAL_S)):
                         await waiter.free.wait()
                 except TimeoutError:
-                    if await table.is_deadlock_victim(holder.session, blockers):
+                    if holds_locks and await table.is_deadlock_victim(holder.session, blockers):
                         raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
                     if left_s <= POLL_INTERVAL_S:
                         until_s = clock()  # The event loop rounds timers, so this one may have fired early.
@@ -189,6 +197,7 @@ class AdvisoryLocks:
                     await txn.check()
         finally:
             self.wanted = None
+            table.end_wait(holder)
             notifications.end(NO_DATABASE, request.name.hex(), waiter)
 
     # --- releasing

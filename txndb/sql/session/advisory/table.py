@@ -117,6 +117,15 @@ def session_key(session: SessionId) -> bytes:
     return WAITS + b"".join(part.to_bytes(8, "big") for part in session)
 
 
+def _predecessor_of(waiter: Holder, queue: tuple[Holder, ...]) -> Holder | None:
+    """Return the nearest entry ahead of `waiter` that has the same lease, and so cannot expire before it."""
+    lease = waiter.session.node, waiter.session.lease_number
+    for entry in reversed(queue[: queue.index(waiter)]):
+        if (entry.session.node, entry.session.lease_number) == lease:
+            return entry
+    return None
+
+
 class SessionLease:
     """The period in which the advisory locks of this node's sessions are valid.
 
@@ -164,6 +173,8 @@ class AdvisoryLockTable:
         """The number of sessions that hold locks or are acquiring one."""
         self._pending_releases: dict[int, list[tuple[bytes, int]]] = {}
         """Released locks that may still be stored, as (name, acquisition number)."""
+        self._predecessors: dict[Holder, Holder | None] = {}
+        """Each waiter of this node, with the nearest one ahead of it in the stored queue that has the same lease."""
         self._numbers = count(1)
         self._maintenance_task: asyncio.Task[Any] | None = None
 
@@ -248,18 +259,17 @@ class AdvisoryLockTable:
         key = LOCKS + name
         own_id = holder.session
 
+        def conflicts(entry: Holder) -> bool:
+            return entry.session != own_id and not (holder.shared and entry.shared)
+
         async def take(txn: Txn) -> list[SessionId]:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
             row = LockRow() if data is None else _decode_lock(data)
-            conflicting = [
-                entry
-                for entry in (*row.holders, *row.queue)
-                if entry.session != own_id and not (holder.shared and entry.shared)
-            ]
+            conflicting = list(filter(conflicts, (*row.holders, *row.queue)))
             expired = await self._expire_holders(txn, conflicting)
             live_holders = tuple(entry for entry in row.holders if entry not in expired)
             queue = tuple(entry for entry in row.queue if entry not in expired)
-            blockers = [entry.session for entry in live_holders or queue[:1] if entry in conflicting]
+            blockers = [entry.session for entry in live_holders or queue[:1] if conflicts(entry)]
             if blockers and not waits:
                 return blockers
             if blockers:
@@ -283,9 +293,19 @@ class AdvisoryLockTable:
                 if waited:
                     txn.delete(session_key(own_id))
             await txn.commit()
+            if blockers and holder in queue:
+                self._predecessors[holder] = _predecessor_of(holder, queue)
             return blockers
 
         return await run(self._kv, take)
+
+    def is_behind_local_waiter(self, waiter: Holder) -> bool:
+        """Whether another session of this node is still waiting ahead of this one for the same lock."""
+        return self._predecessors.get(waiter) in self._predecessors
+
+    def end_wait(self, waiter: Holder) -> None:
+        """Note that a session will not call `take` again for this acquisition."""
+        self._predecessors.pop(waiter, None)
 
     async def _expire_holders(self, txn: Txn, holders: Sequence[Holder]) -> list[Holder]:
         """Return the holders whose node's lease has expired.
