@@ -160,9 +160,9 @@ def test_contention_table_is_limited_in_size_and_age_and_is_per_node_at_an_old_c
     assert world.at(1, summary) == [(0, None)]
 
 
-@pytest.mark.parametrize("timeout_ms, notice_count", [(1500, 0), (2000, 0), (2500, 1)])
+@pytest.mark.parametrize("timeout_ms", [1500, 2000])
 @pytest.mark.parametrize("locking", [WRITE, "SELECT pg_advisory_xact_lock(1)"])
-def test_lock_timeout_names_the_idle_transaction(locking, timeout_ms, notice_count):
+def test_short_lock_timeout_names_the_idle_transaction_in_its_error(locking, timeout_ms):
     world = leased()
     waiter, notices = listening(world, 3)
     [(pid,)] = world.execute(world.connect(2), "BEGIN", locking, "SELECT pg_backend_pid()")
@@ -171,10 +171,27 @@ def test_lock_timeout_names_the_idle_transaction(locking, timeout_ms, notice_cou
     assert timeout.value.code == "55P03"
     assert f"process {pid}, which is idle in a transaction" in timeout.value.detail
     assert f"pg_terminate_backend({pid})" in timeout.value.hint
-    assert len(notices) == notice_count
+    assert not notices
     with pytest.raises(TxndbError) as later:
         world.execute(waiter, "SET lock_timeout = 10", locking)
     assert "idle" not in later.value.detail
+
+
+@pytest.mark.parametrize("timeout_ms, notice_count", [(2000, 0), (2500, 1)])
+def test_lock_timeout_does_not_name_the_blocker_of_an_earlier_wait(timeout_ms, notice_count):
+    world = leased(tables=("t", "u"))
+    waiter, notices = listening(world, 3)
+    first = world.connect(1)
+    world.execute(first, "BEGIN", WRITE)
+    world.execute(world.connect(2), "BEGIN", "DELETE FROM u")
+    world.execute(waiter, f"SET lock_timeout = {timeout_ms}")
+    waiting = world.start(waiter.execute(f"DO 'BEGIN {WRITE}; DELETE FROM u; END'"))
+    world.wait(1.5)
+    world.execute(first, "COMMIT")
+    with pytest.raises(TxndbError, match="lock timeout") as timeout:
+        world.finish(waiting)
+    assert not timeout.value.hint
+    assert len(notices) == notice_count
 
 
 @pytest.fixture

@@ -156,13 +156,10 @@ class BackendStatus:
         return None
 
     def explain_wait(self, notice: Notice) -> None:
-        """Tell the client why its statement waits, in a notice and in the error of a later lock timeout.
-
-        If that error is due within a second, the notice is left out.
-        """
+        """Tell the client why its statement waits: in a notice, or in the error of a lock timeout that is due soon."""
         self._explained_us = self._guard.began_us
-        self._guard.wait_notice = notice
         if 0 < self._context.timeouts.lock_us <= 2 * NOTICE_AFTER_US:
+            self._guard.add_to_lock_timeout(notice)
             return
         min_level = MESSAGE_LEVELS[self._context.settings.get("client_min_messages")]
         if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:

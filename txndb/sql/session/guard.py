@@ -21,7 +21,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from txndb.errors import ClientGoneError, OverloadedError, QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.errors import (
+    ClientGoneError,
+    LockTimeoutError,
+    OverloadedError,
+    QueryCanceledError,
+    SessionTimeoutError,
+    TxndbError,
+)
 from txndb.sql.large_values import (
     CHARGED,
 )
@@ -63,8 +70,8 @@ class Guard:
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
-        self.wait_notice: Notice | None = None
-        """The explanation of the running statement's wait, which is added to its error after a lock timeout."""
+        self._wait_notice: Notice | None = None
+        self._wait_notice_until_us = 0
 
     @property
     def runs(self) -> bool:
@@ -154,11 +161,7 @@ class Guard:
             return await self._scheduler.run(self._job, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.redact_error(failure)
-            if self.wait_notice is not None and failure.code == SqlState.LOCK_NOT_AVAILABLE:
-                failure.detail = (
-                    f"{failure.detail} The statement has been {self.wait_notice.message}.".lstrip()
-                )
-                failure.hint = failure.hint or self.wait_notice.hint
+            self._explain_lock_timeout(failure)
             raise
         except asyncio.CancelledError:
             error = self._interrupt_reason
@@ -172,11 +175,24 @@ class Guard:
             raise await self._transactions.failed(error) from None
         finally:
             self._task = None
-            self.wait_notice = None
+            self._wait_notice = None
             self._context.info.blocking = None
             self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()
+
+    def add_to_lock_timeout(self, notice: Notice) -> None:
+        """Put a notice into the error that the current lock wait ends with, if it times out."""
+        self._wait_notice = notice
+        self._wait_notice_until_us = self._wall_us() + self._context.timeouts.lock_us
+
+    def _explain_lock_timeout(self, error: TxndbError) -> None:
+        notice = self._wait_notice
+        if notice is None or self._wall_us() >= self._wait_notice_until_us:  # A later wait has timed out.
+            return
+        if error.message == LockTimeoutError().message:  # NOWAIT has the same SQLSTATE.
+            error.detail = f"{error.detail} The statement has been {notice.message}.".lstrip()
+            error.hint = error.hint or notice.hint
 
     def _start_timer(self, since_s: float) -> asyncio.TimerHandle | None:
         timeout = self.running_timeout(since_s)
