@@ -62,7 +62,9 @@ from txndb.sql.plan.logical import (
     set_operation,
 )
 from txndb.sql.types.casts import Coercion
+from txndb.sql.types.collations import INDETERMINATE
 from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.ordering import compares
 from txndb.sqlstate import SqlState
 
 
@@ -684,7 +686,7 @@ class SelectBinder:
         if late:
             plan = Project(tuple(cols), plan, tuple(exprs[i] if i in late else c for i, c in enumerate(cols)))
         if on:
-            plan = Distinct(plan.columns, plan, on)
+            plan = self._sort_by_distinct_keys(Distinct(plan.columns, plan, on), on, keys)
         if len(cols) > len(outputs):
             kept = tuple(cols[: len(outputs)])
             plan = Project(kept, plan, kept)
@@ -711,6 +713,16 @@ class SelectBinder:
         exprs.append(key)
         cols.append(key if isinstance(key, Col) else self.st.new_col(key.type, name))
         return cols[-1]
+
+    def _sort_by_distinct_keys(self, plan: Logical, on: tuple[Expr, ...], keys: list[SortItem]) -> Logical:
+        """Sort the result of DISTINCT ON by the keys that ORDER BY leaves out. Tools rely on PostgreSQL doing so."""
+        sorted_by = [sorted_value(key.expr) for key in keys]
+        added = [
+            SortItem(collated(self.st, [key])[0], descending=False, nulls_first=False)
+            for key in on
+            if key not in sorted_by and compares(key.type) and key.type.collation != INDETERMINATE
+        ]
+        return Sort(plan.columns, plan, (*keys, *added)) if added else plan
 
     def _distinct_on(
         self, distinct_by: list[Expr], exprs: list[Expr], cols: list[Col], keys: list[SortItem]
