@@ -94,8 +94,10 @@ def json_plain(text: str | None) -> str | None:
 
 
 def path_index(step: str) -> int | None:
-    """Return the array index that a path step denotes, or None."""
-    return int(step) if _INDEX.match(step) and len(step) < 12 else None
+    """Return the array index that a path step denotes, or None if it is not a 32-bit integer."""
+    if _INDEX.match(step) and len(step) < 12 and -(2**31) <= int(step) < 2**31:
+        return int(step)
+    return None
 
 
 # --- parts of JSONB
@@ -398,26 +400,28 @@ def assign(text: str | None, new: str | None, *steps: str | None, empty: str = "
     return dump(_assigned(value, [s for s in steps if s is not None], load(new or "null")))
 
 
-def _assigned(value: Any, steps: list[str], new: Any) -> Any:
+def _assigned(value: Any, steps: list[str], new: Any, position: int = 1) -> Any:
     if not steps:
         return new
     step, *rest = steps
     index = path_index(step)
     if value is _MISSING:
         value = {} if index is None else []
+        if index is not None:
+            index = max(index, 0)
     if type(value) is dict:
-        return {**value, step: _assigned(value.get(step, _MISSING), rest, new)}
+        return {**value, step: _assigned(value.get(step, _MISSING), rest, new, position + 1)}
     if type(value) is not list:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot replace existing key")
     if index is None:
-        raise _step_error(1, step)
+        raise _step_error(position, step)
     if index < -len(value):
         raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, f"path element at position 1 is out of range: {index}"
+            SqlState.INVALID_PARAMETER_VALUE, f"path element at position {position} is out of range: {index}"
         )
     check_room(16 * index)
     made = [*value, *([None] * (index - len(value) + 1))]
-    made[index] = _assigned(made[index] if index < len(value) else _MISSING, rest, new)
+    made[index] = _assigned(made[index] if index < len(value) else _MISSING, rest, new, position + 1)
     return made
 
 
