@@ -60,6 +60,7 @@ IGNORABLE_ARGUMENTS = {
     ),
     *("_op", "_open", "_rows", "_similar", "_star", "_to", "_verb", "_view", "_word"),
     # these raise an error
+    "key_with_include._",
     *("unsupported_able._", "unsupported_from_current._", "unsupported_trigger_from._"),
     # the argument's own grammar rule has validated it, or the action reads the source text instead
     *("copy_query._source", "copy_table._source", "return_body._value"),

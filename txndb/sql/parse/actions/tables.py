@@ -375,7 +375,7 @@ def table_primary_key(ctx: ParseContext, pos: int, columns: list[str], *storage:
     return ast.PrimaryKey(None, tuple(columns), storage=index_storage(*storage), pos=pos)
 
 
-def key_with_include(ctx: ParseContext, pos: int, *parts: Any) -> NoReturn:
+def key_with_include(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
     unsupported("INCLUDE in a primary key or unique constraint is", pos)
 
 
