@@ -1,5 +1,6 @@
 """Tests of how `connect` finds an embedded database, and of embedded databases that are forked or never closed."""
 
+import errno
 import gc
 import subprocess
 import sys
@@ -34,6 +35,27 @@ def test_garbage_collected_connection_rolls_back_and_unlocks_its_data_directory(
     if is_in_cycle:
         gc.collect()
     DataDir.open(tmp_path).close()
+
+
+def test_node_that_stops_after_a_disk_error_reports_the_cause_and_can_be_opened_again(
+    tmp_path, monkeypatch, caplog
+):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    connection = txndb.connect(tmp_path, autocommit=True)
+    with connection, monkeypatch.context() as patches:
+        connection.execute("CREATE TABLE t AS SELECT 1 AS a")
+        patches.setattr("os.pwrite", fail)
+        with pytest.raises(txndb.OperationalError):
+            connection.execute("INSERT INTO t VALUES (2)")
+        for use in (connection.clone, lambda: txndb.connect(tmp_path)):
+            with pytest.raises(txndb.OperationalError, match="Input/output error") as caught:
+                use()
+            assert "Close all" in caught.value.hint
+    assert "Input/output error" in caplog.text
+    with txndb.connect(tmp_path) as connection:
+        assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
 def test_libpq_connection_string_is_parsed_like_the_equivalent_url():

@@ -21,6 +21,7 @@ import asyncio
 import atexit
 import contextlib
 import ctypes
+import logging
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
     from txndb.server.pg.listener import PgServer
 
 DRAIN_S: Final = 2.0
+
+log = logging.getLogger(__name__)
 
 
 class NoPeers:
@@ -103,6 +106,11 @@ class Embedded:
 
     def connect(self, hand_over: HandOver | None = None) -> socket.socket:
         """Return a socket that is connected to the node's pgwire server."""
+        if self._error is not None:
+            raise ShutdownError(
+                f"the embedded node has stopped after a fatal error: {self._error}",
+                hint="Close all connections to the database, and open it again.",
+            ) from self._error
         loop = self._loop
         pg = self._pg
         if loop is None or pg is None or not self._thread.is_alive():
@@ -151,7 +159,9 @@ class Embedded:
         except BaseException as e:  # noqa: BLE001 - raised again in the program's thread, which waits for the start
             if self._started.is_set():
                 self._event(f"the embedded node failed: {e}")
-            self._error = e
+                self._record_failure(e)
+            else:
+                self._error = e
         finally:
             self._running.discard(self)
             self._started.set()
@@ -203,12 +213,18 @@ class Embedded:
         raft = RaftOptions.for_store(has_disk=self._path is not None)
         return await Node.open(environment, NodeOptions(memory=self._memory, raft=raft))
 
+    def _record_failure(self, error: BaseException) -> None:
+        """Log the first fatal error, and keep it for `connect`. Later errors are usually its consequences."""
+        if self._error is None:
+            self._error = error
+            log.error("the embedded node stops after a fatal error: %s", error)
+
     def _on_fatal(self, error: BaseException) -> None:
         """Handle a fatal error by stopping the node instead of exiting the host program, whose connections
         then fail.
         """
         self._event(f"fatal: {error}; the embedded node stops")
-        self._error = error
+        self._record_failure(error)
         if self._loop is not None and self._stop is not None:
             self._loop.call_soon_threadsafe(self._stop.set)
 
