@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import signal
 import sys
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -49,6 +50,15 @@ def freeze_existing_objects() -> None:
     """Exclude existing objects from garbage collection, to speed up the frequent collections in simulations."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def check_embedded_nodes_are_closed() -> Iterator[None]:
+    """Fail a module that leaves an embedded node running, because the patches of later tests would apply to it."""
+    earlier = set(threading.enumerate())
+    yield
+    names = [thread.name for thread in threading.enumerate() if thread not in earlier]
+    assert "txndb-embedded" not in names, "the module has left an embedded node running"
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ from tests.support.client.fixtures import node_url as node_url
 from txndb.client import Connection, connect
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def embedded() -> Iterator[Connect]:
     """Yield a function that connects to a shared embedded database."""
     with connect(autocommit=True) as first:
