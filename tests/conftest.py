@@ -55,9 +55,8 @@ def freeze_existing_objects() -> None:
 @pytest.fixture(autouse=True, scope="module")
 def check_embedded_nodes_are_closed() -> Iterator[None]:
     """Fail a module that leaves an embedded node running, because the patches of later tests would apply to it."""
-    earlier = set(threading.enumerate())
     yield
-    names = [thread.name for thread in threading.enumerate() if thread not in earlier]
+    names = [thread.name for thread in threading.enumerate()]
     assert "txndb-embedded" not in names, "the module has left an embedded node running"
 
 
