@@ -341,8 +341,9 @@ def catalog_differences():
         "## Rows and columns",
         table(("Where", "Reason"), rows("relations", "rows")),
         "## Missing functions, operators and casts",
-        """These exist in PostgreSQL for types that txndb has. Functions are compared by name and number of arguments,
-        without the support functions of types, operators and indexes. `*` stands for any text.""",
+        """These exist in PostgreSQL for types that txndb has. Every signature is called and its result type
+        compared, apart from the support functions of types, operators and indexes. `*` stands for any text. Some
+        further functions are [refused with a reason](functions.md).""",
         table(("Names", "Reason"), rows("built_ins", "patterns")),
     )
 

@@ -13,6 +13,7 @@ from tests.support.sql.catalog_comparison import (
     missing_built_ins,
     referenced_catalogs,
 )
+from txndb.sql.functions.refused import REFUSED
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.process
@@ -34,12 +35,17 @@ def test_every_difference_in_the_rows_of_user_objects_is_documented(postgres_url
 
 
 def test_every_missing_function_operator_and_cast_is_documented(postgres_url, node_url):
-    with psycopg.connect(postgres_url) as theirs, psycopg.connect(node_url, autocommit=True) as ours:
+    with (
+        empty_database(postgres_url, "walked") as their_url,
+        empty_database(node_url, "walked") as our_url,
+        psycopg.connect(their_url, autocommit=True) as theirs,
+        psycopg.connect(our_url, autocommit=True) as ours,
+    ):
         missing = missing_built_ins(theirs, ours, referenced_catalogs(postgres_url))
     matches = {
         pattern: fnmatch.filter(missing, pattern)
         for entry in KNOWN["built_ins"]
         for pattern in entry["patterns"]
     }
-    assert missing.difference(*matches.values()) == set()
+    assert missing.difference(REFUSED, *matches.values()) == set()
     assert [pattern for pattern, names in matches.items() if not names] == []

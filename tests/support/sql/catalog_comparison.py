@@ -143,9 +143,19 @@ def differences(expected, actual):
     return examples
 
 
-FUNCTIONS = """SELECT DISTINCT proname::text, pronargs FROM pg_proc
-    WHERE oid < 16384 AND proargtypes::oid[] || prorettype <@ %s::oid[] AND oid NOT IN ({support})
+FUNCTIONS = """SELECT proname::text, oid::regproc::text, proargtypes::oid[]::regtype[]::text[], provariadic <> 0,
+        prokind, (SELECT aggnumdirectargs FROM pg_aggregate WHERE aggfnoid = p.oid AND aggkind <> 'n')
+    FROM pg_proc p WHERE oid < 16384 AND proargtypes::oid[] || prorettype <@ %s::oid[] AND oid NOT IN ({support})
     AND coalesce(obj_description(oid, 'pg_proc'), '') !~ '^(implementation of|deprecated|I/O|aggregate )'"""
+CONCRETE_TYPES = {
+    **dict.fromkeys(('"any"', "anyelement", "anynonarray", "anycompatible"), "integer"),
+    **dict.fromkeys(("anyarray", "anycompatiblearray"), "integer[]"),
+    "anyrange": "int4range",
+    "anymultirange": "int4multirange",
+    "anyenum": "some_enum",
+    "record": "some_row",
+}
+"""The types that stand in for the polymorphic ones in a call."""
 OPERATIONS = """SELECT format('%%s %%s %%s', oprleft::regtype, oprname, oprright::regtype),
         format('%%s %%s NULL::%%s', 'NULL::' || nullif(oprleft, 0)::regtype, oprname, oprright::regtype)
     FROM pg_operator WHERE array_remove(ARRAY[oprleft, oprright], 0) <@ %(types)s::oid[]
@@ -154,15 +164,33 @@ OPERATIONS = """SELECT format('%%s %%s %%s', oprleft::regtype, oprname, oprright
     FROM pg_cast WHERE ARRAY[castsource, casttarget] <@ %(types)s::oid[]"""
 
 
-def _is_undefined(conn, expression):
-    result = conn.pgconn.prepare(b"", f"SELECT {expression}".encode())
-    return result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) in (b"42883", b"42846")
+def _result_type(conn, query):
+    """Return the oid of a query's first column, or None if the query is refused. All user types count as one."""
+    if conn.pgconn.prepare(b"", query.encode()).status != psycopg.pq.ExecStatus.COMMAND_OK:
+        return None
+    return min(conn.pgconn.describe_prepared(b"").ftype(0), 16384)
+
+
+def _call(name, qualified_name, types, is_variadic, kind, direct_count):
+    """Return a query that calls a function with NULLs of its declared types."""
+    concrete = CONCRETE_TYPES | ({"anyelement": "some_row"} if "populate_record" in name else {})
+    arguments = [f"NULL::{concrete.get(type_, type_)}" for type_ in types]
+    if is_variadic and types[-1] != '"any"':
+        arguments[-1] = f"VARIADIC {arguments[-1]}"
+    clause = "OVER ()" if kind == "w" else ""
+    if direct_count is not None:
+        clause = f"WITHIN GROUP (ORDER BY {arguments[-1]})"
+        arguments = arguments[:direct_count]
+    schema = "information_schema" if qualified_name.startswith("information_schema.") else "pg_catalog"
+    call = f'{schema}."{name}"({", ".join(arguments)}) {clause}'
+    return f"SELECT * FROM {call} AS t (a integer)" if "_to_record" in name else f"SELECT {call}"
 
 
 def missing_built_ins(postgres, txndb, references):
     """Return the functions, operators and casts that txndb lacks although it has their types.
 
-    A function counts as present if it takes the same number of arguments. Support functions are left out.
+    A function counts as present if each of its signatures can be called, and has PostgreSQL's result type. Support
+    functions are left out. The connections must be to empty databases.
     """
     types = txndb.execute(
         "SELECT oid, typtype FROM pg_type WHERE typname NOT IN ('internal', 'cstring')"
@@ -172,8 +200,14 @@ def missing_built_ins(postgres, txndb, references):
         for (relation, column), catalog in references.items()
         if catalog == "pg_proc" and column not in ("aggfnoid", "oprcode")
     )
-    functions = set(postgres.execute(FUNCTIONS.format(support=support), ([oid for oid, _ in types],)))
-    functions -= set(txndb.execute("SELECT proname::text, pronargs FROM pg_proc"))
-    probes = [(name, f'"{name}"({", ".join(["NULL"] * count)})') for name, count in functions]
-    probes += postgres.execute(OPERATIONS, {"types": [oid for oid, kind in types if kind != "p"]})
-    return {name for name, expression in probes if _is_undefined(txndb, expression)}
+    for conn in (postgres, txndb):
+        conn.execute("CREATE TYPE some_enum AS ENUM ('a'); CREATE TYPE some_row AS (a integer)")
+    functions = postgres.execute(FUNCTIONS.format(support=support), ([oid for oid, _ in types],))
+    queries = [(function[0], _call(*function)) for function in functions]
+    operations = postgres.execute(OPERATIONS, {"types": [oid for oid, kind in types if kind != "p"]})
+    queries += [(name, f"SELECT {expression}") for name, expression in operations]
+    return {
+        name
+        for name, query in queries
+        if _result_type(postgres, query) not in (None, _result_type(txndb, query))
+    }

@@ -540,7 +540,7 @@ def set_returning(
     except SqlError as error:
         error.position = position
         raise
-    if name == "unnest":  # The result keeps the modifier of the elements.
+    if found.arg_types[0].element and name == "unnest":  # The result keeps the modifier of the elements.
         return tuple(args), [(element_of(given[0]) or found.result, name)]
     check_search(name, args)
     coerced = _coerce_arguments(st, args, found)

@@ -12,7 +12,7 @@ from typing import Final
 from txndb.sql.functions import comparison
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, identity
 from txndb.sql.types import arithmetic, casts
-from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, INT2, INT4, INT8, MONEY, NUMERIC, SqlType
+from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, INT2, INT4, INT8, MONEY, NUMERIC, TEXT, SqlType
 from txndb.sql.types.numeric import decimals, money, numericmath
 
 _RANGE_CHECKS: Final = {INT2: casts.int2_of, INT4: casts.int4_of, INT8: casts.int8_of}
@@ -82,7 +82,8 @@ def _floats_and_numerics() -> Iterator[Operator]:
     yield Operator("@", (NUMERIC,), NUMERIC, decimals.absolute, source="{0}.copy_abs()")
 
 
-def _money() -> Iterator[Operator]:
+def _money() -> Iterator[Function]:
+    yield Function("cash_words", (MONEY,), TEXT, money.in_words)
     yield Operator("+", (MONEY, MONEY), MONEY, money.add)
     yield Operator("-", (MONEY, MONEY), MONEY, money.subtract)
     yield Operator("/", (MONEY, MONEY), FLOAT8, money.ratio)

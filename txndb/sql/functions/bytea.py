@@ -66,6 +66,14 @@ def _convert(value: bytes, source: str, destination: str) -> bytes:
     return _convert_to(_convert_from(value, source), destination)
 
 
+def _not_like(value: bytes, pattern: bytes) -> bool:
+    return not patterns.bytea_like(value, pattern)
+
+
+def _like_escape(pattern: bytes, escape: bytes) -> bytes:
+    return patterns.like_escape(pattern.decode("latin-1"), escape.decode("latin-1")).encode("latin-1")
+
+
 def digest(algorithm: str, data: bytes) -> bytes:
     return hashlib.new(algorithm, data, usedforsecurity=False).digest()
 
@@ -73,7 +81,10 @@ def digest(algorithm: str, data: bytes) -> bytes:
 BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("||", (BYTEA, BYTEA), BYTEA, strings.concatenate, source=CONCATENATION),
     Operator("~~", (BYTEA, BYTEA), BOOL, patterns.bytea_like),
-    Operator("!~~", (BYTEA, BYTEA), BOOL, lambda value, pattern: not patterns.bytea_like(value, pattern)),
+    Operator("!~~", (BYTEA, BYTEA), BOOL, _not_like),
+    Function("like", (BYTEA, BYTEA), BOOL, patterns.bytea_like),
+    Function("notlike", (BYTEA, BYTEA), BOOL, _not_like),
+    Function("like_escape", (BYTEA, BYTEA), BYTEA, _like_escape),
     Function("length", (BYTEA,), INT4, len, source="len({0})", aliases=("octet_length",)),
     Function("length", (BYTEA, NAME), INT4, lambda value, encoding: len(_convert_from(value, encoding))),
     Function("bit_length", (BYTEA,), INT4, lambda value: len(value) * 8),

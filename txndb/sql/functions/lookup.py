@@ -210,6 +210,12 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
     if name in _DISTINCT:
         return _distinct(name, resolve_operator("=", left or UNKNOWN, right or UNKNOWN))
     actual = tuple(t for t in (left, right) if t is not None)
+    return _collated(_specialize(_bind_types(declared_operator(name, left, right), actual)), actual)
+
+
+def declared_operator(name: str, left: SqlType | None, right: SqlType | None) -> Operator:
+    """Return the declaration that `left name right` resolves to, which may have polymorphic types."""
+    actual = tuple(t for t in (left, right) if t is not None)
     candidates = _candidates(OPERATORS.get(name, ()), len(actual))
     oids = tuple(t.oid for t in actual)
     known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
@@ -230,7 +236,7 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         raise sql_error(
             SqlState.UNDEFINED_FUNCTION, f"operator does not exist: {_infix(name, left, right)}", hint=hint
         )
-    return _collated(_specialize(_bind_types(found, actual)), actual)
+    return found
 
 
 def _collated(found: Operator, actual: Types) -> Operator:

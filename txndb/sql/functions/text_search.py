@@ -5,19 +5,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, Types, swapped
+from txndb.sql.functions import json_search
+from txndb.sql.functions.definition import (
+    Builtin,
+    Function,
+    Implementation,
+    Operator,
+    SetFunction,
+    Types,
+    swapped,
+)
 from txndb.sql.functions.headlines import headline
+from txndb.sql.functions.unaccent import remove_accents
 from txndb.sql.types.core import (
     BOOL,
     CHAR_INTERNAL,
     FLOAT4,
+    INT2,
     INT4,
+    JSON,
     JSONB,
+    RECORD,
     REGCONFIG,
+    REGDICTIONARY,
     TEXT,
     TEXT_ARRAY,
     TRIGGER,
@@ -26,10 +40,8 @@ from txndb.sql.types.core import (
     SqlType,
     array_of,
 )
-from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
-from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 from txndb.sqlstate import SqlState
 
 
@@ -45,50 +57,19 @@ def _lexemes(query: str) -> set[str]:
     return {one.text for one in queries.nodes(queries.load(query)) if isinstance(one, queries.Lexeme)}
 
 
-def _texts(value: Any) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the text of each key and scalar of a jsonb value."""
-    if type(value) is dict:
-        for key, item in value.items():
-            yield "key", key
-            yield from _texts(item)
-    elif type(value) is list:
-        for item in value:
-            yield from _texts(item)
-    elif type(value) is str:
-        yield "string", value
-    elif value is not None:
-        yield "boolean" if type(value) is bool else "numeric", dump(value)
+def _lexize(dictionary: int, word: str) -> list[str] | None:
+    """Implement `ts_lexize`. The result is empty for a stop word, and NULL if the dictionary does not apply."""
+    if dictionary == words.UNACCENT:
+        plain = remove_accents(word)
+        return None if plain == word else [plain]
+    lexeme = words.lexize(dictionary, word)
+    return [lexeme] if lexeme else []
 
 
-def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
-    kinds = load(wanted) if wanted[0] == "[" else [load(wanted)]
-    if any(kind not in ("key", "string", "numeric", "boolean", "all") for kind in kinds):
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE,
-            "wrong flag in flag array",
-            hint="The valid values are key, string, numeric, boolean and all.",
-        )
-    return words.to_vector(
-        oid, *(text for kind, text in _texts(load(value)) if kind in kinds or "all" in kinds)
-    )
-
-
-def _jsonb_headline(oid: int, value: str, query: str, options: str = "") -> str:
-    length = 0
-
-    def mark(item: Any) -> Any:
-        nonlocal length
-        if type(item) is dict:
-            return {key: mark(one) for key, one in item.items()}
-        if type(item) is list:
-            return list(map(mark, item))
-        if type(item) is str:
-            length += len(item := headline(oid, item, query, options))
-        if length > TEXT_CHARACTERS_MAX:
-            too_long()
-        return item
-
-    return dump(mark(load(value)))
+def _unnest(vector: str) -> Iterator[tuple[Datum, ...]]:
+    for lexeme, places in vectors.load(vector).items():
+        weights = [vectors.WEIGHTS[weight] for weight in places.values()]
+        yield lexeme, list(places) or None, weights or None
 
 
 def _default_config(fn: Implementation) -> Implementation:
@@ -153,18 +134,30 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("<@", (TSQUERY, TSQUERY), BOOL, lambda a, b: _lexemes(a) <= _lexemes(b)),
     Function("get_current_ts_config", (), REGCONFIG, _default_config(int), needs="session"),
     *_configured("to_tsvector", (TEXT,), TSVECTOR, words.to_vector),
-    *_configured("to_tsvector", (JSONB,), TSVECTOR, _jsonb_to_vector),
-    *_configured("jsonb_to_tsvector", (JSONB, JSONB), TSVECTOR, _jsonb_to_vector),
+    *_configured("to_tsvector", (JSON,), TSVECTOR, json_search.to_vector),
+    *_configured("to_tsvector", (JSONB,), TSVECTOR, json_search.to_vector),
+    *_configured("json_to_tsvector", (JSON, JSONB), TSVECTOR, json_search.to_vector),
+    *_configured("jsonb_to_tsvector", (JSONB, JSONB), TSVECTOR, json_search.to_vector),
     *_configured("to_tsquery", (TEXT,), TSQUERY, words.to_query),
     *_configured("plainto_tsquery", (TEXT,), TSQUERY, words.plain_query),
     *_configured("phraseto_tsquery", (TEXT,), TSQUERY, words.phrase_query),
     *_configured("websearch_to_tsquery", (TEXT,), TSQUERY, words.web_query),
     *_headlines(TEXT, headline),
-    *_headlines(JSONB, _jsonb_headline),
+    *_headlines(JSON, partial(json_search.mark_matches, is_jsonb=False)),
+    *_headlines(JSONB, partial(json_search.mark_matches, is_jsonb=True)),
     *_ranking("ts_rank", matching.rank),
     *_ranking("ts_rank_cd", matching.rank_by_covers),
     Function("tsquery_phrase", (TSQUERY, TSQUERY, INT4), TSQUERY, _phrase, optional=1),
     Function("numnode", (TSQUERY,), INT4, lambda query: len(list(queries.nodes(queries.load(query))))),
+    Function("querytree", (TSQUERY,), TEXT, queries.show_indexable),
+    Function("ts_lexize", (REGDICTIONARY, TEXT), TEXT_ARRAY, _lexize),
+    SetFunction(
+        "unnest",
+        (TSVECTOR,),
+        RECORD,
+        _unnest,
+        columns=((TEXT, "lexeme"), (array_of(INT2), "positions"), (TEXT_ARRAY, "weights")),
+    ),
     Function("length", (TSVECTOR,), INT4, lambda vector: len(vectors.load(vector))),
     Function("strip", (TSVECTOR,), TSVECTOR, lambda vector: vectors.of_lexemes(list(vectors.load(vector)))),
     Function("setweight", (TSVECTOR, CHAR_INTERNAL, TEXT_ARRAY), TSVECTOR, _set_weight, optional=1),

@@ -58,7 +58,7 @@ def _replacements() -> dict[int, str]:
     return table | {ord(word[0]): word[1:] for word in _IRREGULAR.split()}
 
 
-def _unaccent(text: str) -> str:
+def remove_accents(text: str) -> str:
     return text if text.isascii() else text.translate(_replacements())
 
 
@@ -67,9 +67,9 @@ def _by_dictionary(oid: int, text: str) -> str:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "unaccent() supports only the dictionary named unaccent"
         )
-    return _unaccent(text)
+    return remove_accents(text)
 
 
 def members() -> Iterator[Builtin]:
-    yield Function("unaccent", (TEXT,), TEXT, _unaccent, volatility="s")
+    yield Function("unaccent", (TEXT,), TEXT, remove_accents, volatility="s")
     yield Function("unaccent", (REGDICTIONARY, TEXT), TEXT, _by_dictionary, volatility="s")

@@ -82,7 +82,7 @@ from txndb.sql.types.core import (
     array_of,
     format_type,
 )
-from txndb.sql.types.encodings import ENCODINGS, find_encoding
+from txndb.sql.types.encodings import ENCODINGS, character_bytes_max, find_encoding
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.text.strings import quote_ident
@@ -525,6 +525,7 @@ def _of_session() -> Rows:
     yield f(
         "pg_encoding_to_char", (INT4,), NAME, lambda context, code: dict(enumerate(ENCODINGS)).get(code, "")
     )
+    yield f("pg_encoding_max_length", (INT4,), INT4, lambda context, code: character_bytes_max(code))
     yield f("pg_char_to_encoding", (NAME,), INT4, _encoding_number)
     yield f("getdatabaseencoding", (), NAME, _constant("UTF8"))
     yield f(

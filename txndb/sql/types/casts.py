@@ -164,7 +164,9 @@ def int4_to_char(value: int) -> str:
     """Convert a character code to the one-byte type "char"."""
     if not -128 <= value <= 127:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"char" out of range')
-    return chr(value) if value > 0 else ""
+    if value < 0:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, 'a "char" with a negative code is not supported')
+    return chr(value) if value else ""
 
 
 def _name_of(value: str) -> str:
@@ -257,7 +259,12 @@ _assignment((t.OID, *_OIDS), t.INT4, int4_of_oid)
 _assignment((t.OID, *_OIDS), t.INT8)
 _implicit(t.INT2VECTOR, t.array_of(t.INT2), vector_to_array)
 _implicit(t.OIDVECTOR, t.array_of(t.OID), vector_to_array)
-for _one, _other in ((t.OID, _OIDS), (t.REGPROC, t.REGPROCEDURE), (t.BIT, t.VARBIT)):
+for _one, _other in (
+    (t.OID, _OIDS),
+    (t.REGPROC, t.REGPROCEDURE),
+    (t.REGOPER, t.REGOPERATOR),
+    (t.BIT, t.VARBIT),
+):
     _implicit(_one, _other)
     _implicit(_other, _one)
 for _several, _single in MULTIRANGES.items():

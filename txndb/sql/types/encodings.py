@@ -40,6 +40,11 @@ ENCODINGS: Final = tuple(
     SHIFT_JIS_2004""".split()  # noqa: SIM905
 )
 """The names of all encodings. The position of a name is PostgreSQL's numeric id for that encoding."""
+_CHARACTER_BYTES_MAX: Final = {
+    **dict.fromkeys(("SJIS", "BIG5", "GBK", "UHC", "SHIFT_JIS_2004"), 2),
+    **dict.fromkeys(("EUC_JP", "EUC_CN", "EUC_KR", "EUC_JIS_2004", "JOHAB"), 3),
+    **dict.fromkeys(("EUC_TW", "UTF8", "MULE_INTERNAL", "GB18030"), 4),
+}
 _ALIASES: Final = {
     "abc": "WIN1258",
     "alt": "WIN866",
@@ -76,6 +81,11 @@ _KNOWN: Final = _known()
 def find_encoding(name: str) -> Encoding | None:
     """An encoding by any name that PostgreSQL knows it by."""
     return _KNOWN.get(_letters(name))
+
+
+def character_bytes_max(number: int) -> int | None:
+    """Return the length of the longest character of the encoding with this numeric id, or None if there is none."""
+    return _CHARACTER_BYTES_MAX.get(ENCODINGS[number], 1) if 0 <= number < len(ENCODINGS) else None
 
 
 def invalid_bytes(encoding: str, data: bytes) -> SqlError:

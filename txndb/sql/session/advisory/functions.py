@@ -10,7 +10,8 @@ from txndb.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext, LockAction, LockRequest
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, VOID, SqlType
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, TIMESTAMPTZ, VOID, SqlType
 from txndb.sql.types.datetime.calendar import SECOND_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
 
@@ -56,11 +57,17 @@ def _sleep_for(context: CatalogContext, span: Interval) -> Datum:
     return _sleep(context, sort_key(span) / SECOND_US)
 
 
+def _sleep_until(env: EvalContext, moment_us: int) -> Datum:
+    wait(asyncio.sleep(max(moment_us - env.clock_us(), 0) / SECOND_US))
+    return ""
+
+
 def sleep_functions() -> list[CatalogFunction]:
-    """Return pg_sleep and pg_sleep_for."""
+    """Return pg_sleep, pg_sleep_for and pg_sleep_until."""
     return [
         CatalogFunction("pg_sleep", (FLOAT8,), VOID, _sleep, volatility="v"),
         CatalogFunction("pg_sleep_for", (INTERVAL,), VOID, _sleep_for, volatility="v"),
+        CatalogFunction("pg_sleep_until", (TIMESTAMPTZ,), VOID, _sleep_until, volatility="v", with_env=True),
     ]
 
 

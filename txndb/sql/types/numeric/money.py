@@ -11,6 +11,18 @@ from txndb.sql.types.numeric import decimals
 from txndb.sqlstate import SqlState
 
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
+_BELOW_TWENTY: Final = tuple(
+    """zero one two three four five six seven eight nine ten eleven twelve thirteen fourteen fifteen sixteen seventeen
+    eighteen nineteen""".split()  # noqa: SIM905
+)
+_TENS: Final = ("twenty", "thirty", "forty", "fifty", "sixty", "seventy", "eighty", "ninety")
+_SCALES: Final = {
+    "quadrillion": 10**15,
+    "trillion": 10**12,
+    "billion": 10**9,
+    "million": 10**6,
+    "thousand": 10**3,
+}
 
 
 def _checked(cents: float) -> int:
@@ -35,6 +47,33 @@ def parse(text: str) -> int:
 
 def show(cents: int) -> str:
     return f"{'-' * (cents < 0)}${abs(cents) // 100:,}.{abs(cents) % 100:02d}"
+
+
+def _below_thousand_in_words(number: int) -> str:
+    if number < 20:
+        return _BELOW_TWENTY[number]
+    if number < 100:
+        tens, ones = divmod(number, 10)
+        return f"{_TENS[tens - 2]} {_BELOW_TWENTY[ones]}" if ones else _TENS[tens - 2]
+    hundreds, rest = divmod(number, 100)
+    text = f"{_BELOW_TWENTY[hundreds]} hundred"
+    if not rest:
+        return text
+    return f"{text} {'and ' if rest < 20 else ''}{_below_thousand_in_words(rest)}"
+
+
+def in_words(amount: int) -> str:
+    """Implement `cash_words`. As in PostgreSQL, two spaces precede "dollars" after a multiple of a thousand."""
+    dollars, cents = divmod(abs(amount), 100)
+    text = "minus " if amount < 0 else ""
+    for name, scale in _SCALES.items():
+        if group := dollars // scale % 1000:
+            text += f"{_below_thousand_in_words(group)} {name} "
+    if dollars % 1000 or not dollars:
+        text += _below_thousand_in_words(dollars % 1000)
+    text += " dollar" if dollars == 1 else " dollars"
+    text += f" and {_below_thousand_in_words(cents)} {'cent' if cents == 1 else 'cents'}"
+    return text.capitalize()
 
 
 def add(a: int, b: int) -> int:

@@ -159,6 +159,23 @@ def show(value: str) -> str:
     return _text(load(value), 0, False)
 
 
+def _without_negations(query: Query) -> Query:
+    if not isinstance(query, Joined):
+        return query
+    if query.sign == "!":
+        return None
+    left = _without_negations(query.left)
+    right = _without_negations(query.right)
+    if left and right:
+        return query._replace(left=left, right=right)
+    return None if query.sign == "|" else left or right
+
+
+def show_indexable(value: str) -> str:
+    """Implement `querytree`: return the part of a query that an index can search for, or "T" if there is none."""
+    return value and (_text(_without_negations(load(value)), 0, False) or "T")
+
+
 def nodes(query: Query) -> Iterator[Lexeme | Joined]:
     """Yield all nodes of a query: each operator, then its right operand, then its left operand."""
     todo = [query]

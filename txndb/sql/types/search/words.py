@@ -25,7 +25,8 @@ SIMPLE = 3748
 ENGLISH = 13164
 CONFIGURATIONS: Final = {SIMPLE: "simple", ENGLISH: "english"}
 UNACCENT: Final = 13574
-DICTIONARIES: Final = {3765: "simple", 13163: "english_stem", UNACCENT: "public.unaccent"}
+_ENGLISH_STEM: Final = 13163
+DICTIONARIES: Final = {3765: "simple", _ENGLISH_STEM: "english_stem", UNACCENT: "public.unaccent"}
 CHARACTERS_MAX: Final = 1024 * 1024
 _STOP_TEXT: Final = """
 a about above after again against all am an and any are as at be because been before being below between both
@@ -94,13 +95,24 @@ def dictionary(name: str) -> int:
     raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search dictionary "{name}" does not exist')
 
 
-@lru_cache(maxsize=32768)
-def _english(word: str) -> str:
+def _english_stem(word: str) -> str:
     from snowballstemmer.english_stemmer import EnglishStemmer
 
     if word in _STOP_WORDS:
         return ""
-    return word if re.search("[0-9]", word) or len(word) > 1000 else str(EnglishStemmer().stemWord(word))
+    return word if len(word) > 1000 else str(EnglishStemmer().stemWord(word))
+
+
+@lru_cache(maxsize=32768)
+def _english(word: str) -> str:
+    """Return a word's lexeme under the configuration `english`, which does not stem words with digits."""
+    return word if re.search("[0-9]", word) else _english_stem(word)
+
+
+def lexize(dictionary_oid: int, word: str) -> str:
+    """Return a word's lexeme in the dictionary `simple` or `english_stem`, or "" for a stop word."""
+    dictionary(str(dictionary_oid))
+    return _english_stem(lower(word)) if dictionary_oid == _ENGLISH_STEM else lower(word)
 
 
 def _stemmer(oid: int, text: str) -> Callable[[str], str]:
