@@ -7,13 +7,12 @@ administrators cannot lock themselves out.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.acl.lists import Owned, noun
+from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
@@ -183,7 +182,7 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
         if not isinstance(found, RoleDesc):
             database = c.catalog.descriptors[getattr(found, "database_id", found.id)]
             elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
-            reasons += [elsewhere or reason for reason in _role_dependencies(found, role.id)]
+            reasons += [elsewhere or str(one) for one in role_dependencies(found) if one.role_id == role.id]
     if reasons:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
         raise sql_error(
@@ -200,26 +199,6 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
         elif isinstance(other, DatabaseDesc):
             c.apply([replace(other, settings=tuple(one for one in other.settings if one.role_id != role.id))])
     c.apply([], [role.id])
-
-
-def _role_dependencies(found: Owned, role_id: int) -> Iterator[str]:
-    """Describe each dependency of an object on a role: ownership, privileges and policies."""
-    called = f"{noun(found)} {found.name}"
-    lists = [(called, found.owner_id, found.acl)]
-    lists += [(f"column {one.name} of {called}", PUBLIC, one.acl) for one in getattr(found, "columns", ())]
-    if isinstance(found, DatabaseDesc):
-        lists.append(("schema public", found.public_owner_id, found.public_acl))
-        lists += [
-            (f"default privileges on new {one.kind}s", one.role_id, one.acl) for one in found.default_acls
-        ]
-    for what, owner_id, acl in lists:
-        if owner_id == role_id:
-            yield f"owner of {what}"
-        elif any(role_id in (item.grantee_id, item.grantor_id) for item in acl or ()):
-            yield f"privileges for {what}"
-    for policy in getattr(found, "policies", ()):
-        if role_id in policy.role_ids:
-            yield f"target of policy {policy.name} on {called}"
 
 
 async def grant_role(c: DdlContext, node: GrantRole) -> str:

@@ -160,9 +160,12 @@ class _Deparser:
                 return f"(SELECT COALESCE(joined.*) FROM (SELECT {fields}) joined)"
             case ast.RowExpr():
                 return f"ROW({self._list(n.items)})"
-            case ast.Exists() | ast.ArraySubquery() | ast.ScalarSubquery():
-                word = "EXISTS " if isinstance(n, ast.Exists) else "ARRAY" * isinstance(n, ast.ArraySubquery)
-                return f"{word}({self.sql(n.query)})"
+            case ast.Exists():
+                return f"(EXISTS ({self.sql(n.query)}))"
+            case ast.ArraySubquery():
+                return f"ARRAY({self.sql(n.query)})"
+            case ast.ScalarSubquery():
+                return f"({self.sql(n.query)})"
         return ""
 
     def _indirection(self, n: ast.Expr, *, enclose: bool) -> str:

@@ -1,16 +1,21 @@
-"""pg_depend and pg_rewrite, which show the dependencies by which pg_dump orders a dump."""
+"""pg_depend, pg_rewrite and pg_shdepend, which show the dependencies between objects, and those on roles."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any, Final, cast
 
+from txndb.sql.catalog.acl.lists import Owned
+from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.dependencies import PARTS, Address, edges_of
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
+    ROOT_ROLE_ID,
     ColumnDesc,
+    DatabaseDesc,
     ExtensionDesc,
     FunctionDesc,
+    RoleDesc,
     SchemaDesc,
     SchemaObject,
     SequenceDesc,
@@ -177,6 +182,37 @@ def _of_publications(catalog: Catalog, database_id: int) -> Iterator[Row]:
             if automatic:
                 yield _row(member, locate(publication), "a")
             yield _row(member, _located(catalog, target), "a" if automatic else "n")
+
+
+def pg_shdepend(view: View) -> Iterator[Row]:
+    """List the dependencies on roles in all databases. As in PostgreSQL, those on built-in roles are left out."""
+    for role in view.catalog.roles():
+        if role.id == ROOT_ROLE_ID:
+            continue
+        for owned in view.catalog.dependents(role.id):
+            if not isinstance(owned, RoleDesc):
+                yield from _dependencies_on_role(owned, role.id)
+
+
+def _dependencies_on_role(owned: Owned, role_id: int) -> Iterator[Row]:
+    for part, needed_role_id, reason in role_dependencies(owned):
+        if needed_role_id != role_id:
+            continue
+        if isinstance(owned, DatabaseDesc):
+            database_id = 0 if part.system_catalog == "pg_database" else owned.id
+            oid = part.id
+        else:
+            database_id = owned.database_id
+            oid = locate(owned)[1] if part.id == owned.id else part.id
+        yield {
+            "dbid": database_id,
+            "classid": catalog_oid(part.system_catalog),
+            "objid": oid,
+            "objsubid": part.column_number,
+            "refclassid": catalog_oid("pg_authid"),
+            "refobjid": role_id,
+            "deptype": reason.value,
+        }
 
 
 def _column(relation: Any, position: int) -> ColumnDesc:

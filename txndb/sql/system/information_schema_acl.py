@@ -7,10 +7,11 @@ from functools import partial
 from typing import Final
 
 from txndb.sql.catalog.acl.checker import AclChecker, role_name
-from txndb.sql.catalog.acl.lists import ALL, USAGE, WORDS, Owned, acl_of, merged
+from txndb.sql.catalog.acl.lists import ALL, USAGE, WORDS, Owned, acl_of, first_acl, merged
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
     Acl,
+    AclItem,
     FunctionDesc,
     SequenceDesc,
     TableDesc,
@@ -69,16 +70,35 @@ def _on_routines(to_public: bool, view: View) -> Iterator[Row]:
             yield row | place
 
 
+def _on_types(to_public: bool, view: View) -> Iterator[Row]:
+    """List the privileges on composite types and on the row types of relations, which have the default ones."""
+    here = view.info.database_id
+    types: list[TableDesc | ViewDesc | TypeDesc] = [
+        *view.catalog.tables(here),
+        *view.catalog.views(here),
+        *(one for one in view.catalog.types(here) if one.composite),
+    ]
+    for type_ in types:
+        acl = acl_of(type_) if isinstance(type_, TypeDesc) else first_acl("type", type_.owner_id)
+        for row in _granted(view, type_.owner_id, acl, USAGE, to_public):
+            yield row | qualified_name(view, "udt", type_) | {"privilege_type": "TYPE USAGE"}
+
+
 def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
+    """List the USAGE privileges. As in PostgreSQL, a sequence has none until its privileges have been changed."""
     here = view.info.database_id
     objects: list[SequenceDesc | TypeDesc] = [
-        *view.catalog.sequences(here),
+        *(one for one in view.catalog.sequences(here) if one.acl is not None),
         *(one for one in view.catalog.types(here) if one.base_oid),
     ]
     for found in objects:
         kind = "DOMAIN" if isinstance(found, TypeDesc) else "SEQUENCE"
         for row in _granted(view, found.owner_id, acl_of(found), USAGE, to_public):
             yield row | qualified_name(view, "object", found) | {"object_type": kind}
+    for collation in view.catalog.collations(here):
+        acl = (AclItem(PUBLIC, collation.owner_id, USAGE),)
+        for row in _granted(view, collation.owner_id, acl, USAGE, to_public):
+            yield row | qualified_name(view, "object", collation) | {"object_type": "COLLATION"}
 
 
 def _enabled_roles(view: View) -> Iterator[Row]:
@@ -98,7 +118,13 @@ def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
                 }
 
 
-_BY_KIND: Final = {"table": _on_tables, "column": _on_columns, "routine": _on_routines, "usage": _of_usage}
+_BY_KIND: Final = {
+    "table": _on_tables,
+    "column": _on_columns,
+    "routine": _on_routines,
+    "udt": _on_types,
+    "usage": _of_usage,
+}
 MAKERS: Final[dict[str, Maker]] = {
     **{f"{kind}_privileges": partial(make, True) for kind, make in _BY_KIND.items()},
     **{f"role_{kind}_grants": partial(make, False) for kind, make in _BY_KIND.items()},

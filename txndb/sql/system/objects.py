@@ -8,9 +8,11 @@ its position + 1: positions are never reused, so neither are attnums.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Final
 
 from txndb.datum import Datum
+from txndb.errors import SqlError
 from txndb.sql.binder.collations import recorded_collation
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
 from txndb.sql.binder.restorer import Restorer
@@ -50,9 +52,10 @@ from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions.lookup import declared_operator
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.deparse import deparse_element
-from txndb.sql.system.builtin import btree_class, type_facts
+from txndb.sql.system.builtin import btree_class, operator_oid, type_facts
 from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
@@ -80,25 +83,6 @@ ACTION_NAMES: Final = {
     "d": "SET DEFAULT",
 }
 _DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFERRED"}
-_EQUALITY: Final = {
-    16: 91,
-    17: 1955,
-    20: 410,
-    21: 94,
-    23: 96,
-    25: 98,
-    26: 607,
-    700: 620,
-    701: 670,
-    1042: 1054,
-    1043: 98,
-    1082: 1093,
-    1114: 2060,
-    1184: 1320,
-    1700: 1752,
-    2950: 2972,
-}
-"""Maps a type's oid to PostgreSQL's oid of its `=` operator, for the foreign key columns of pg_constraint."""
 _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
@@ -574,6 +558,8 @@ def _table_constraints(view: View) -> Iterator[Row]:
                     "condeferrable": bool(index.deferral),
                     "condeferred": index.deferral == "d",
                     "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
+                    "conexclop": list(map(partial(_operator_on, table), index.columns, index.operators))
+                    or None,
                 }
         for place, check in enumerate(table.checks):
             yield {
@@ -603,10 +589,22 @@ def _table_constraints(view: View) -> Iterator[Row]:
                 }
 
 
+def _operator_on(table: TableDesc, position: int, symbol: str) -> int:
+    """Return the oid of the operator with which a constraint compares two values of a column.
+
+    It is 0 for a type such as json, which has no equality operator but can be a key.
+    """
+    type_ = type_by_oid(table.column_at(position).type_oid)
+    try:
+        return operator_oid(declared_operator(symbol, type_, type_))
+    except SqlError:
+        return 0
+
+
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
     parent = table_of(view.catalog, key.table_id)
     index = parent.referenced_index(key.referenced)
-    equalities = [_EQUALITY.get(parent.column_at(p).type_oid, 0) for p in key.referenced]
+    equalities = [_operator_on(parent, position, "=") for position in key.referenced]
     return {
         "oid": key.id,
         "conname": key.name,
