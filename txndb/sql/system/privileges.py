@@ -19,7 +19,7 @@ from txndb.sql.catalog.names import CatalogNames, by_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.system.lookup import require_column
+from txndb.sql.system.lookup import require_column, rows_by
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
@@ -30,6 +30,13 @@ _ASKED: Final = (
     | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
 """The privileges that can be tested for each kind of object."""
+_BUILT_IN_KINDS: Final = {
+    "language": ("language", "pg_language", "lanname"),
+    "tablespace": ("tablespace", "pg_tablespace", "spcname"),
+    "server": ("server", "pg_foreign_server", "srvname"),
+    "foreign_data_wrapper": ("foreign-data wrapper", "pg_foreign_data_wrapper", "fdwname"),
+}
+"""For each kind of object without descriptors: its noun in errors, its system table, and that table's name column."""
 
 
 def _role_id(context: CatalogContext, role: Datum) -> int:
@@ -64,6 +71,21 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
     return found
 
 
+def _built_in_privileges(context: CatalogContext, kind: str, given: Datum) -> str | None:
+    """Return the privileges of PUBLIC on a language, tablespace, foreign server or foreign-data wrapper.
+
+    Users cannot create these objects, so they have no descriptors.
+    """
+    noun, relation, name_column = _BUILT_IN_KINDS[kind]
+    is_name = isinstance(given, str)
+    row = rows_by(context, relation, name_column if is_name else "oid").get((given,))
+    if row is not None:
+        return USAGE if kind == "language" else ""
+    if is_name:
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'{noun} "{given}" does not exist')
+    return None
+
+
 def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | None:
     """Find the object that a has_*_privilege call asks about, given its name or oid.
 
@@ -73,7 +95,7 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     names = CatalogNames(context)
     catalog = context.catalog
     if kind not in ALL:
-        return USAGE * (kind == "language")
+        return _built_in_privileges(context, kind, given)
     oid = given
     if isinstance(given, str) and kind == "database":
         if (database := catalog.database(given)) is None:
