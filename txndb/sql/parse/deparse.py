@@ -132,6 +132,8 @@ class _Deparser:
                 return f"{_dotted(n.qualifier)}.*"
             case ast.Default():
                 return "DEFAULT"
+            case ast.Cast(arg=ast.ArrayExpr(items=())):
+                return f"ARRAY[]::{self.sql(n.type)}"
             case ast.Cast():
                 bare = self._pretty or isinstance(n.arg, ast.Literal | ast.Verbatim) or self._operator(n.arg)
                 return f"{self.sql(n.arg, _PRIMARY) if bare else f'({self.sql(n.arg)})'}::{self.sql(n.type)}"
@@ -141,7 +143,7 @@ class _Deparser:
                 name = n.name if is_spelled else f"interval {n.fields}" if n.fields else _dotted(n.parts)
                 return name + modifiers + "[]" * n.array_dims
             case ast.FunctionCall():
-                return self._call(n)
+                return self._standard_call(n) or self._call(n)
             case ast.NamedArg():
                 return f"{quote_ident(n.name)} => {self.sql(n.value)}"
             case ast.SqlValueFunction():
@@ -183,6 +185,25 @@ class _Deparser:
         bounds = (n.index,) if isinstance(n, ast.Subscript) else (n.lower, n.upper)
         inside = ":".join(self.sql(bound) if bound else "" for bound in bounds)
         return f"{base}[{inside}]" if goes_on or not enclose else f"({base})[{inside}]"
+
+    def _standard_call(self, n: ast.FunctionCall) -> str:
+        """Print a built-in function in the SQL standard's syntax, or return "" if it is usually written as a call.
+
+        A stored call does not record its syntax. So TRIM, SUBSTRING and AT TIME ZONE, for which both spellings are
+        common, are printed as calls.
+        """
+        if n.oid != ast.BUILT_IN or any(isinstance(arg, ast.NamedArg) for arg in n.args):
+            return ""
+        match n.name, n.args:
+            case ("extract",), (ast.Cast(arg=ast.Literal(kind="string", value=str(field))), source):
+                word = field if quote_ident(field) == field else quote_literal(field)
+                return f"EXTRACT({word} FROM {self.sql(source)})"
+            case ("position",), (whole, part):
+                return f"POSITION(({self.sql(part)}) IN ({self.sql(whole)}))"
+            case ("overlay",), (text, placed, start, *count):
+                operands = f"{self.sql(text)} PLACING {self.sql(placed)} FROM {self.sql(start)}"
+                return f"OVERLAY({_words(operands, self._after('FOR', count))})"
+        return ""
 
     def _call(self, n: ast.FunctionCall) -> str:
         args = list(map(self.sql, n.args))
