@@ -13,6 +13,7 @@ from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
 from txndb.sql.commands.index_queue import wait_for_other_index_builds
 from txndb.sql.commands.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
+from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.indexes import tables_to_reindex
@@ -35,6 +36,10 @@ async def run_ddl_statement(
     session: Session, node: ast.Statement, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run a CREATE, DROP, ALTER or TRUNCATE statement."""
+    if isinstance(node, ast.CreateTableAs) and isinstance(node.query, ast.Execute):
+        prepared, params = await bind_arguments(session, node.query, block)
+        node = replace(node, query=prepared_query(session, prepared))
+        source = replace(source, param_types=prepared.param_types, variables=None)
     if isinstance(node, ast.CreateTable | ast.CreateTableAs):
         session.temporary.on_commit.pop(node.name.name, None)
         if node.persistence == "TEMPORARY" and node.on_commit in ("DROP", "DELETE ROWS"):

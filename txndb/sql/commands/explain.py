@@ -33,7 +33,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
-from txndb.sql.session.runner import inner_source
+from txndb.sql.session.runner import inner_source, inner_statement
 from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.session.statement_stats import TEXT_CHARS
@@ -179,9 +179,10 @@ async def _explained(
         raise FeatureNotSupportedError(
             "EXPLAIN ANALYZE of CREATE TABLE AS is not supported", hint="Explain its query alone."
         )
-    if not isinstance(node.statement, ast.Execute):
+    statement = inner_statement(node)
+    if not isinstance(statement, ast.Execute):
         return inner_source(node, source), params
-    prepared, values = await bind_arguments(session, node.statement, block)
+    prepared, values = await bind_arguments(session, statement, block)
     if not isinstance(prepared.node, PLANNED):
         raise FeatureNotSupportedError("utility statements have no plan")
     return replace(prepared), values

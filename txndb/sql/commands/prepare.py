@@ -94,6 +94,16 @@ async def bind_arguments(
     return found.source, values
 
 
+def prepared_query(session: Session, prepared: Source) -> ast.Query:
+    """Return the query for CREATE TABLE … AS EXECUTE, or raise 42809 if another kind of statement was prepared."""
+    as_written = replace(prepared)
+    as_written.unfold()  # The tree must refer to the client's parameters, not to the slots of folded lists.
+    query = session.planner.node(as_written)
+    if not isinstance(query, ast.Query):
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
+    return query
+
+
 async def _test_domains(
     session: Session, prepared: PreparedStatement, values: Sequence[Datum], block: Block | None
 ) -> None:

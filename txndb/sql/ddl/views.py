@@ -135,22 +135,23 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
 async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "ON COMMIT can only be used on temporary tables")
+    assert isinstance(node.query, ast.Query)
     schema_id = await schema_for(c, node.name, node.persistence)
-    made = await _make(c, schema_id, node, "CREATE TABLE AS")
+    made = await _make(c, schema_id, node, node.query, "CREATE TABLE AS")
     if made is None:
         return "CREATE TABLE AS"
     return f"SELECT {await _fill(c, made, node.query)}" if node.with_data else "CREATE TABLE AS"
 
 
 async def _make(
-    c: DdlContext, schema_id: int, node: ast.CreateTableAs | ast.CreateView, what: str
+    c: DdlContext, schema_id: int, node: ast.CreateTableAs | ast.CreateView, query: ast.Query, what: str
 ) -> TableDesc | None:
     """Create an empty table for a query's rows. Return None if IF NOT EXISTS skips it."""
     name = node.name
     must_be_here(c.info, name)
     if not c.check_name_free(schema_id, name.name, node.if_not_exists):
         return None
-    output = plan_statement(c.statement(), node.query, to_run=False).output or ()
+    output = plan_statement(c.statement(), query, to_run=False).output or ()
     columns = _columns(c, [o.name for o in output], [o.type for o in output], node.columns, what)
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
@@ -191,7 +192,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     c.needs("materialized views", node.pos)
     query = define_query(c.statement(), node.query)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
-    made = await _make(c, schema_id, node, "CREATE MATERIALIZED VIEW")
+    made = await _make(c, schema_id, node, node.query, "CREATE MATERIALIZED VIEW")
     if made is None:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0

@@ -250,12 +250,15 @@ def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
     )
 
 
+def inner_statement(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs) -> ast.Statement:
+    """Return the query, DML statement or EXECUTE that is nested in a utility statement."""
+    statement = node.statement if isinstance(node, ast.Explain) else node.query
+    return statement.query if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs) else statement
+
+
 def inner_source(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs, source: Source) -> Source:
     """Return a `Source` for the statement nested in a utility statement, so that it can be planned by itself."""
-    statement = node.statement if isinstance(node, ast.Explain) else node.query
-    if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs):
-        statement = statement.query
-    inner = Source(f"INNER {source.text}", node=statement, offset=source.offset)
+    inner = Source(f"INNER {source.text}", node=inner_statement(node), offset=source.offset)
     inner.param_types = source.param_types
     inner.kinds = source.kinds
     inner.variables = source.variables

@@ -49,7 +49,7 @@ from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
-from txndb.sql.session.runner import QueryRunner, inner_source
+from txndb.sql.session.runner import QueryRunner, inner_source, inner_statement
 from txndb.sql.session.services import SYNTAX_TEXT_MAX
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
@@ -540,10 +540,10 @@ class Session:
         if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(prepared, source)
         elif isinstance(node, ast.DeclareCursor) or (
-            isinstance(node, ast.CreateTableAs) and "$" in source.text
+            isinstance(node, ast.CreateTableAs) and isinstance(node.query, ast.Query) and "$" in source.text
         ):
             await self.runner.describe(prepared, inner_source(node, source))
-        elif isinstance(node, ast.Explain) and not isinstance(node.statement, ast.Execute):
+        elif isinstance(node, ast.Explain) and not isinstance(inner_statement(node), ast.Execute):
             await self.runner.describe(prepared, inner_source(node, source))
             prepared.set_described(self.utilities.columns(self, node))
         else:

@@ -130,7 +130,7 @@ def create_table_as(
     name: ast.Name,
     columns: list[str] | None,
     options: list[TableOption] | None,
-    query: ast.Query,
+    query: ast.Query | ast.Execute,
     with_data: bool | None,
 ) -> ast.CreateTableAs:
     if any(o.parents or o.partition_by for o in options or ()):

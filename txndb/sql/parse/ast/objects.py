@@ -83,11 +83,16 @@ class CreateView(Statement, frozen=True, eq=False):
     storage: Storage = Storage()
 
 
+class Execute(Statement, frozen=True, eq=False):
+    name: str
+    args: tuple[Expr, ...] = ()
+
+
 class CreateTableAs(Statement, frozen=True, eq=False):
-    """CREATE TABLE … AS, and SELECT … INTO."""
+    """CREATE TABLE … AS, and SELECT … INTO. The session replaces an `Execute` by the prepared query."""
 
     name: Name
-    query: Query
+    query: Query | Execute
     columns: tuple[str, ...] = ()
     if_not_exists: bool = False
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"

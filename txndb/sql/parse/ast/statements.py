@@ -546,11 +546,6 @@ class Prepare(Statement, frozen=True, eq=False):
     statement: Statement
 
 
-class Execute(Statement, frozen=True, eq=False):
-    name: str
-    args: tuple[Expr, ...] = ()
-
-
 class Deallocate(Statement, frozen=True, eq=False):
     """DEALLOCATE, or DEALLOCATE ALL if `name` is None."""
 
