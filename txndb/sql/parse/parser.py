@@ -36,7 +36,7 @@ _TWO_WORDS: Final = words(
 )
 _OBJECTS: Final = words(
     """access aggregate cast collation conversion default domain event extension foreign function group
-    language large materialized operator owned policy procedural procedure recursive role routine rule
+    language large materialized operator owned policy procedural procedure role routine rule
     schema sequence server statistics system tablespace text transform trigger trusted type user view"""
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language tablespace large foreign parameter")
