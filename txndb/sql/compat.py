@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.compat import migrate, needs_migration
+from txndb.sql.ddl.context import DdlNotice
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_session
@@ -24,15 +25,15 @@ async def migrate_definitions(services: SqlServices, log: Callable[[str], None])
             return
     session = await open_session(services, "root", "defaultdb")
 
-    async def run(block: Block) -> list[tuple[str, str, str]]:
+    async def run(block: Block) -> list[DdlNotice]:
         context = await ddl_context(session, block, "DDL")
         migrate(context)
         block.set_catalog(context.catalog)
         return context.notices
 
     try:
-        for _, _, message in await session.transactions.autocommit(run):
-            log(message)
+        for notice in await session.transactions.autocommit(run):
+            log(notice.message)
     finally:
         await session.close()
     log("converted the catalog's views, defaults and other definitions to this release's format")

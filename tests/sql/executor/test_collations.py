@@ -113,7 +113,7 @@ def test_serialization_failure_on_a_collated_key_reports_the_table_name():
         catalog, info = session.context.functions.catalog, session.context.info
         error = RetryError("lost")
         error.key = table_codec(catalog, catalog.table(info.database_id, "t")).key_of(("a",))
-        describe_conflict(error, catalog, info)
+        describe_conflict(error, catalog, info, session.context.env)
         assert error.detail.endswith('Conflict on table "t".')
 
     run_async(run())

@@ -10,6 +10,7 @@ or assigned to the domain.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
@@ -103,14 +104,16 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
         for check in domain.checks
     ]
     names = [check.name for check in domain.checks]
+    schema = st.catalog.by_id(domain.schema_id)
+    violation = partial(sql_error, schema="" if schema is None else schema.name, datatype=domain.name)
 
     def test(given: Datum, *results: bool | None) -> Datum:
         if given is None and domain.not_null:
-            raise sql_error(SqlState.NOT_NULL_VIOLATION, f"domain {domain.name} does not allow null values")
+            raise violation(SqlState.NOT_NULL_VIOLATION, f"domain {domain.name} does not allow null values")
         for name, result in zip(names, results, strict=True):
             if result is False:
                 message = f'value for domain {domain.name} violates check constraint "{name}"'
-                raise sql_error(SqlState.CHECK_VIOLATION, message, datatype=domain.name, constraint=name)
+                raise violation(SqlState.CHECK_VIOLATION, message, constraint=name)
         return given
 
     call = Call(value.type, f"domain {domain.id}", (operand, *conditions), test, None, False, "s")

@@ -124,8 +124,8 @@ async def _ddl_in(
         fired = await before_truncate(c, node)
         c = await context()
     outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
-    for severity, code, message in outcome.notices:
-        session.notice(severity, code, message)
+    for notice in outcome.notices:
+        session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage

@@ -24,7 +24,6 @@ from txndb.encoding.keys import index_prefix, index_span_of, prefix_end
 from txndb.errors import RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.ranges import api
-from txndb.sql import types
 from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
@@ -51,7 +50,8 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
-from txndb.sql.executor.writer import size_check
+from txndb.sql.executor.writer import size_check, value_text
+from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, ReadView, Span, Txn
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
@@ -242,11 +242,10 @@ async def ingest_batch(kv: KV, writes: list[Write]) -> None:
     await run(kv, write)
 
 
-def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
+def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row, env: EvalContext) -> SqlError:
     """Return the 23505 error for a unique index that cannot be built."""
     names = ", ".join(codec.table.column_at(p).name for p in index.columns)
-    cells = ((codec.types[position], row[position]) for position in index.columns)
-    values = ["null" if v is None or type_ is None else types.format_text(type_, v) for type_, v in cells]
+    values = [value_text(codec, position, row[position], env) for position in index.columns]
     return sql_error(
         SqlState.UNIQUE_VIOLATION,
         f'could not create unique index "{index.name}"',
@@ -299,11 +298,12 @@ class NewEntries:
         codec: TableCodec,
         indexes: Sequence[IndexCodec],
         x: ExecContext,
-        duplicate: Callable[[TableCodec, IndexDesc, Row], SqlError] = duplicate_key,
+        duplicate: Callable[[TableCodec, IndexDesc, Row, EvalContext], SqlError] = duplicate_key,
     ) -> None:
         self._codec = codec
         self._indexes = indexes
         self._duplicate = duplicate
+        self._env = x.env
         self._seen = {index.id: x.new_key_set() for index in indexes}
 
     def of(self, rows: list[Row]) -> list[Write]:
@@ -328,7 +328,7 @@ class NewEntries:
                 taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
         if taken:
             at, index = min(taken, key=_KEY)
-            error = self._duplicate(codec, index.index, rows[at])
+            error = self._duplicate(codec, index.index, rows[at], self._env)
             error.row = at
             raise error
         for derived in codec.derived:

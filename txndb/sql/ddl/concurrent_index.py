@@ -82,7 +82,7 @@ class IndexBackfill:
             found = await c.txn.get([key for key, _ in entries], Lock.EXCLUSIVE)
             for row, (_, own), value in zip(held, entries, found, strict=True):
                 if value not in (None, own):
-                    raise duplicate_key(codec, self._index, row)
+                    raise duplicate_key(codec, self._index, row, c.env)
         _put(c, writes)
 
     async def is_complete(self, view: ReadView) -> bool:

@@ -46,6 +46,15 @@ from txndb.versions import Since
 T = TypeVar("T", bound=Owned)
 
 
+class DdlNotice(msgspec.Struct, frozen=True):
+    """A notice or warning that the client receives if the statement succeeds."""
+
+    severity: str
+    sqlstate: str
+    message: str
+    detail: str = ""
+
+
 @dataclass(eq=False)
 class DdlContext:
     """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
@@ -63,7 +72,7 @@ class DdlContext:
     variables: Variables | None = None
     """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
     param_types: Sequence[SqlType | None] = ()
-    notices: list[tuple[str, str, str]] = field(default_factory=list)
+    notices: list[DdlNotice] = field(default_factory=list)
     cascaded: list[str] = field(default_factory=list)
     """The objects that CASCADE dropped. One NOTICE reports them at the end."""
     garbage: list[tuple[int, int]] = field(default_factory=list)
@@ -207,8 +216,8 @@ class DdlContext:
             self.txn.put(garbage_key(table.id, index.id), b"\x01")
             self.garbage.append((table.id, index.id))
 
-    def note(self, message: str, code: str = SqlState.SUCCESSFUL_COMPLETION) -> None:
-        self.notices.append(("NOTICE", code, message))
+    def note(self, message: str, code: str = SqlState.SUCCESSFUL_COMPLETION, *, detail: str = "") -> None:
+        self.notices.append(DdlNotice("NOTICE", code, message, detail))
 
     def missing(self, code: str, what: str, if_exists: bool) -> None:
         """Report that an object does not exist: by a notice with IF EXISTS, and otherwise by an error."""
@@ -223,7 +232,7 @@ class DdlContext:
         self.note(f"{what} already exists, skipping", code)
 
     def warn(self, message: str, code: str = SqlState.WARNING) -> None:
-        self.notices.append(("WARNING", code, message))
+        self.notices.append(DdlNotice("WARNING", code, message))
 
 
 class DdlOutcome(msgspec.Struct):
@@ -231,6 +240,6 @@ class DdlOutcome(msgspec.Struct):
 
     tag: str
     catalog: Catalog | None
-    notices: list[tuple[str, str, str]]
+    notices: list[DdlNotice]
     garbage: list[tuple[int, int]]
     unbuilt: list[tuple[int, int]]

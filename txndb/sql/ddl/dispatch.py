@@ -77,6 +77,9 @@ from txndb.sqlstate import SqlState
 
 S = TypeVar("S", bound=ast.Statement)
 
+CASCADES_LISTED_MAX = 100
+"""The number of dropped objects that the notice of a CASCADE names, as in PostgreSQL."""
+
 
 @dataclass(frozen=True)
 class DdlStatement(Generic[S]):
@@ -229,6 +232,18 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
     return None
 
 
+def _report_cascades(context: DdlContext) -> None:
+    """Name the objects that CASCADE dropped, in one notice."""
+    lines = [f"drop cascades to {dependent}" for dependent in context.cascaded]
+    if len(lines) == 1:
+        context.note(lines[0])
+        return
+    listed = lines[:CASCADES_LISTED_MAX]
+    if unlisted := len(lines) - len(listed):
+        listed.append(f"and {unlisted} other {'object' if unlisted == 1 else 'objects'}")
+    context.note(f"drop cascades to {len(lines)} other objects", detail="\n".join(listed))
+
+
 async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     before = context.catalog
     statement = STATEMENTS[type(node)]
@@ -244,7 +259,7 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
         owner = roles.find_role(context, node.role or "")
         with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
-    if gone := context.cascaded:
-        context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
+    if context.cascaded:
+        _report_cascades(context)
     catalog = context.catalog if context.changed else None
     return DdlOutcome(tag, catalog, context.notices, context.garbage, context.unbuilt)

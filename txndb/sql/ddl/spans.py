@@ -4,6 +4,7 @@ RANGES prints.
 
 from __future__ import annotations
 
+from txndb.datum import Datum
 from txndb.encoding.keys import (
     KEY_MAX,
     KEY_MIN,
@@ -30,7 +31,7 @@ from txndb.sql.executor.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sql.types.core import BPCHAR
+from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
 
@@ -92,6 +93,15 @@ def split_keys(
     return keys
 
 
+def _value_text(catalog: Catalog, type_: SqlType, value: Datum) -> str:
+    """Print a value of a range boundary. An enum value is printed as its label, if it has one."""
+    enum = catalog.type_by_oid(type_.oid) if type_.category == "E" else None
+    for label in () if enum is None else enum.labels:
+        if label.number == value:
+            return label.name
+    return types.format_text(type_, value)
+
+
 def key_text(catalog: Catalog, key: bytes) -> str | None:
     """Format a range boundary as `/table/index/values`. Return None for the ends of the key space, and for the key at
     which the tables begin.
@@ -123,5 +133,5 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
                     # The key holds a derived form, not the value.
                     parts.append(value.hex() if isinstance(value, bytes) else str(value))
                     break
-                parts.append("NULL" if value is None else types.format_text(type_, value))
+                parts.append("NULL" if value is None else _value_text(catalog, type_, value))
     return "/" + "/".join(parts)

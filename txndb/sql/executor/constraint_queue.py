@@ -189,7 +189,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
             async for batch in txn.scan(start, prefix_end(start), lock=Lock.SHARED, limit=2):
                 count += len(batch)
             if count > 1:
-                raise unique_violation(codec, index.index, new[i])
+                raise unique_violation(codec, index.index, new[i], x.env)
 
 
 # --- the end of a transaction

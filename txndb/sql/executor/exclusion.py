@@ -23,6 +23,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writer import txn_of, value_text
 from txndb.sql.types import sort_key
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
 from txndb.sql.types.ordering import group_key
 from txndb.sqlstate import SqlState
@@ -107,14 +108,15 @@ class Exclusion:
                     earlier[kind] = [other for other in earlier[kind] if self._tests[at](one[at], other[at])]
                 for other in earlier[kind]:
                     if self._conflict(one, other):
-                        raise self._violation(*((one, other) if new else (other, one)))
+                        raise self._violation((one, other) if new else (other, one), x.env)
             earlier[new].append(one)
 
-    def _violation(self, *pair: Row) -> SqlError:
+    def _violation(self, pair: tuple[Row, Row], env: EvalContext) -> SqlError:
         table = self._codec.table
         index = self._index.index
         names = ", ".join(table.column_at(position).name for position in index.columns)
-        new, old = (", ".join(map(partial(value_text, self._codec), index.columns, one)) for one in pair)
+        text_of = partial(value_text, self._codec, env=env)
+        new, old = (", ".join(map(text_of, index.columns, one)) for one in pair)
         return sql_error(
             SqlState.EXCLUSION_VIOLATION,
             f'conflicting key value violates exclusion constraint "{index.name}"',

@@ -60,7 +60,7 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
-from txndb.sql.types import EvalContext
+from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
@@ -227,15 +227,15 @@ class Reference:
             constraint=self.desc.name,
         )
 
-    def missing(self, row: Row) -> SqlError:
+    def missing(self, row: Row, env: EvalContext) -> SqlError:
         """Return the error for a child row whose parent does not exist."""
-        names, values = _named(self.child, self.desc.columns, row)
+        names, values = _named(self.child, self.desc.columns, row, env)
         return self._violation(
             f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
         ).restrict_detail_to(self.child.table, self.desc.columns)
 
-    def _referenced(self, row: Row) -> SqlError:
-        names, values = _named(self.parent, self.desc.referenced, row)
+    def _referenced(self, row: Row, env: EvalContext) -> SqlError:
+        names, values = _named(self.parent, self.desc.referenced, row, env)
         child = self.child.table.name
         parent = self.parent.table.name
         return sql_error(
@@ -320,7 +320,8 @@ class Reference:
         if None in [new[p] for p in columns] or self.key.unique_key(new) != key:
             return False
         return all(
-            value_text(self.parent, p, old[p]) == value_text(self.parent, p, new[p])
+            value_text(self.parent, p, old[p], DEFAULT_CONTEXT)
+            == value_text(self.parent, p, new[p], DEFAULT_CONTEXT)
             for p in columns
             if old[p] is not new[p]
         )
@@ -337,7 +338,7 @@ class Reference:
         if not gone:
             return
         async for rows in self._children(gone, x, Lock.SHARED, one=True):
-            raise self._referenced(gone[self.keys_of(rows[:1])[0]])
+            raise self._referenced(gone[self.keys_of(rows[:1])[0]], x.env)
 
     async def _children(
         self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False, may_be_stale: bool = False
@@ -651,9 +652,9 @@ def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Datum]
     return None if found is None else found.fn
 
 
-def _named(codec: TableCodec, positions: Sequence[int], row: Row) -> tuple[str, str]:
+def _named(codec: TableCodec, positions: Sequence[int], row: Row, env: EvalContext) -> tuple[str, str]:
     names = ", ".join(codec.table.column_at(p).name for p in positions)
-    return names, ", ".join(value_text(codec, p, row[p]) for p in positions)
+    return names, ", ".join(value_text(codec, p, row[p], env) for p in positions)
 
 
 def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Reference:
@@ -777,7 +778,8 @@ async def check_children(
         places = await _doubtful_parents(places, txn)
         parents = await _read_parents(places, txn) if places else {}
     if None in parents.values():
-        raise _first_violation(references, old, new, {key for key, value in parents.items() if value is None})
+        missing_keys = {key for key, value in parents.items() if value is None}
+        raise _first_violation(references, old, new, missing_keys, x.env)
     if locks_keys and catalog is None:
         # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
         # existence key.
@@ -791,11 +793,11 @@ async def check_children(
 
 
 def _first_violation(
-    references: Sequence[Reference], old: Rows, new: Rows, missing_keys: set[bytes]
+    references: Sequence[Reference], old: Rows, new: Rows, missing_keys: set[bytes], env: EvalContext
 ) -> SqlError:
     """Return the error for the first row that refers to one of the missing keys."""
     return next(
-        reference.missing(row)
+        reference.missing(row, env)
         for position, row in enumerate(new)
         for reference in references
         if missing_keys.intersection(

@@ -35,6 +35,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
+from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, existence_key_of
 
@@ -136,7 +137,7 @@ class Constraints:
         for position, name in self.not_null:
             for row in rows:
                 if row[position] is None:
-                    raise self._null(row, name)
+                    raise self._null(row, name, x.env)
         for name, violating in self.checks:
             bad = await x.call(violating, rows)
             if bad:
@@ -145,17 +146,17 @@ class Constraints:
                 raise sql_error(
                     SqlState.CHECK_VIOLATION,
                     f'new row for relation "{table}" violates {what}',
-                    detail=self._failing(bad[0]),
+                    detail=self._failing(bad[0], x.env),
                     **table_fields(self.codec.table),
                     constraint=name,
                 ).restrict_detail_to(self.codec.table, self._visible_positions())
 
-    def _null(self, row: Row, name: str) -> SqlError:
+    def _null(self, row: Row, name: str, env: EvalContext) -> SqlError:
         table = self.codec.table.name
         return sql_error(
             SqlState.NOT_NULL_VIOLATION,
             f'null value in column "{name}" of relation "{table}" violates not-null constraint',
-            detail=self._failing(row),
+            detail=self._failing(row, env),
             **table_fields(self.codec.table),
             column=name,
         ).restrict_detail_to(self.codec.table, self._visible_positions())
@@ -163,26 +164,27 @@ class Constraints:
     def _visible_positions(self) -> list[int]:
         return [column.position for column in self.codec.table.columns if not column.hidden]
 
-    def _failing(self, row: Row) -> str:
+    def _failing(self, row: Row, env: EvalContext) -> str:
         parts = []
         for column in self.codec.table.columns:
             if not column.hidden:
-                parts.append(value_text(self.codec, column.position, row[column.position]))
+                parts.append(value_text(self.codec, column.position, row[column.position], env))
         return f"Failing row contains ({', '.join(parts)})."
 
 
-def value_text(codec: TableCodec, position: int, value: Datum) -> str:
+def value_text(codec: TableCodec, position: int, value: Datum, env: EvalContext) -> str:
+    """Print a column's value for an error. `env` supplies the labels of enums, the time zone and the date style."""
     type_ = codec.types[position]
     if value is None or type_ is None:
         return "null"
-    return types.format_text(type_, value)
+    return types.format_text(type_, value, env)
 
 
-def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
+def unique_violation(codec: TableCodec, index: IndexDesc, row: Row, env: EvalContext) -> SqlError:
     """Return the duplicate key error (23505) for a row, worded as in PostgreSQL."""
     table = codec.table
     names = ", ".join(table.column_at(p).name for p in index.columns)
-    values = ", ".join(value_text(codec, p, row[p]) for p in index.columns)
+    values = ", ".join(value_text(codec, p, row[p], env) for p in index.columns)
     return sql_error(
         SqlState.UNIQUE_VIOLATION,
         f'duplicate key value violates unique constraint "{index.name}"',
@@ -314,7 +316,7 @@ class RowWriter:
             for index in (self.codec.primary, *self.unique) if has_primary_key else self.unique:
                 if index.is_alone(row):
                     if (key := index.unique_key(row)) in taken_keys:
-                        error = unique_violation(self.codec, index.index, row)
+                        error = unique_violation(self.codec, index.index, row, x.env)
                         error.row = position
                         raise error
                     taken_keys.add(key)
@@ -338,7 +340,7 @@ class RowWriter:
         if in_place:
             await self._put_rows(txn_of(x), new, self.codec.primary.unique_keys(new))
         else:
-            await replace_rows(self.codec, txn_of(x), old, new)
+            await replace_rows(self.codec, x, old, new)
         self.queue_after_checks(x, old, new)
 
     async def with_index_values(self, txn: PointTxn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
@@ -430,13 +432,14 @@ async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[
         yield range(first, min(first + at_once, count))
 
 
-async def replace_rows(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows) -> None:
+async def replace_rows(codec: TableCodec, x: ExecContext, old: Rows, new: Rows) -> None:
     """Replace the rows `old` by `new`, and update every index.
 
     A row may take a key that an earlier row gives up, so the rows are written in order.
     """
+    txn = txn_of(x)
     moved = await _moved(codec, old, new)
-    await _check_moves(codec, txn, old, new, moved)
+    await _check_moves(codec, x, old, new, moved)
     async for piece in in_turns(len(new), _at_once(codec)):
         for i in piece:
             deletes: list[bytes] = []
@@ -501,12 +504,12 @@ async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
     return moved
 
 
-async def check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows) -> None:
+async def check_moves(codec: TableCodec, x: ExecContext, old: Rows, new: Rows) -> None:
     """Raise 23505 if an update changes a unique key to one that is in use."""
-    await _check_moves(codec, txn, old, new, await _moved(codec, old, new))
+    await _check_moves(codec, x, old, new, await _moved(codec, old, new))
 
 
-async def _check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows, moved: set[int]) -> None:
+async def _check_moves(codec: TableCodec, x: ExecContext, old: Rows, new: Rows, moved: set[int]) -> None:
     """Raise 23505 if a row's new unique key is in use at the time when that row is updated.
 
     As in PostgreSQL, rows are checked one by one, and a key is free only once its row has been updated. So `SET id =
@@ -534,6 +537,7 @@ async def _check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows, m
     existence_keys = [existence_key_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
     freed = [had for had, _, i, index in steps if not index.primary and index.is_alone(old[i])]
     keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
+    txn = txn_of(x)
     if keys and len(new) <= PREFETCHED_ROWS_MAX:
         await txn.prefetch(existence_keys + freed + keys)
     await txn.lock(existence_keys + freed)
@@ -548,5 +552,5 @@ async def _check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows, m
         for _, wanted, i, index in row_steps:
             if wanted is not None:
                 if wanted in taken:
-                    raise unique_violation(codec, index.index, new[i])
+                    raise unique_violation(codec, index.index, new[i], x.env)
                 taken.add(wanted)

@@ -123,7 +123,7 @@ class ResultRelation:
         if error is not None:
             if not in_place:
                 old, new = await self.writer.with_index_values(txn_of(x), old[: len(new)], new)
-                await check_moves(self.codec, txn_of(x), old, new)
+                await check_moves(self.codec, x, old, new)
             error.row = None  # Only INSERT and COPY report the number of the failing row.
             raise error
         await self.writer.replace(old, new, x, in_place=in_place)
@@ -214,7 +214,7 @@ class ResultRelation:
             if existing is None:
                 for index, key in _keys(row, self._non_arbiters):
                     if _current_value(key, txn, locked) is not None:
-                        raise unique_violation(codec, index.index, row)
+                        raise unique_violation(codec, index.index, row, x.env)
                 write_row(codec, txn, row)
                 inserted.append(stored := row)
             elif not conflict.updates:
@@ -222,7 +222,7 @@ class ResultRelation:
             elif (new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)) is not None:
                 stored = await self.complete(new, x, "UPDATE")
                 (existing,) = await read_index_values(codec, txn, [existing])
-                await replace_rows(codec, txn, [existing], [stored])
+                await replace_rows(codec, x, [existing], [stored])
                 old.append(existing)
                 updated.append(stored)
             else:

@@ -2,17 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from txndb.datum import Datum
 from txndb.encoding.keys import decode_element, decode_table_prefix, key_decoder
-from txndb.errors import RetryError
+from txndb.errors import RetryError, SqlError
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import TableDesc, column_type
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BPCHAR, type_by_oid
 from txndb.sql.types.ordering import key_form
 
 
-def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) -> None:
+def _key_text(columns: list[ColumnDesc], values: Sequence[Datum], env: EvalContext) -> str:
+    """Return the words that name a key in the error, or an empty string if its values cannot be printed."""
+    names = ", ".join(column.name for column in columns[: len(values)])
+    try:
+        texts = ", ".join(
+            "null" if value is None else types.format_text(type_by_oid(column.type_oid), value, env)
+            for column, value in zip(columns, values, strict=False)
+        )
+    except (
+        SqlError
+    ):  # The other transaction may have written an enum label that this session does not know yet.
+        return ""
+    return f" key ({names})=({texts})" if values else ""
+
+
+def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo, env: EvalContext) -> None:
     """Add the table, index and key values to an error that has only the raw key, if that belongs to a table."""
     prefix = decode_table_prefix(error.key)
     if prefix is None:
@@ -38,10 +57,5 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
                 values = ()  # the key does not encode the values themselves
             if not info.acl_checker(catalog).may_see(table, index.columns):
                 values = ()
-            names = ", ".join(column.name for column in columns[: len(values)])
-            texts = ", ".join(
-                "null" if value is None else types.format_text(type_by_oid(column.type_oid), value)
-                for column, value in zip(columns, values, strict=False)
-            )
-            key = f" key ({names})=({texts})" if values else ""
+            key = _key_text(columns, values, env)
             error.detail += f' Conflict on table "{table.name}"{key}.'

@@ -145,7 +145,7 @@ class Planner:
         if error.position:
             error.position = source.original_position(error.position)
         if isinstance(error, RetryError) and error.key and not error.table:
-            describe_conflict(error, self._functions.catalog, self._context.info)
+            describe_conflict(error, self._functions.catalog, self._context.info, self._context.env)
 
     def _cache_key(self, source: Source) -> Hashable:
         info = self._context.info
