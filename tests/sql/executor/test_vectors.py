@@ -164,26 +164,41 @@ def test_nearest_neighbor_search_matches_a_full_sort(type_, operator, monkeypatc
     run_async(run())
 
 
-@pytest.mark.parametrize("operator", ["<->", "<#>"])
-def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
-    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
-    vectors = np.random.default_rng(1).normal(size=(800, 16)).round(2)
+def measure_recall(vectors, queries, operator, limit):
+    """Return the share of the true nearest vectors that an hnsw index finds with default settings."""
 
     async def run():
         session = await Database().session()
-        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(16))")
+        await session.execute(f"CREATE TABLE t (k int PRIMARY KEY, v vector({vectors.shape[1]}))")
         values = ", ".join(f"({k}, '{vector}')" for k, vector in enumerate(vectors.tolist()))
         await session.execute(f"INSERT INTO t VALUES {values}")
         await session.execute(f"CREATE INDEX ON t USING hnsw (v vector_{embeddings.DISTANCES[operator]}_ops)")
         await session.execute("SET enable_seqscan = off")
         hits = 0
-        for query in vectors[:10]:
-            result = await rows(session, f"SELECT k FROM t ORDER BY v {operator} '{query.tolist()}' LIMIT 10")
-            nearest = embeddings.measure(operator, vectors, query).argsort()[:10]
-            hits += sum(int(k) in nearest for (k,) in result)
-        assert hits >= 95
+        for query in queries:
+            search = f"SELECT k FROM t ORDER BY v {operator} '{query.tolist()}' LIMIT {limit}"
+            nearest = embeddings.measure(operator, vectors, query).argsort()[:limit]
+            hits += sum(int(k) in nearest for (k,) in await rows(session, search))
+        return hits / (limit * len(queries))
 
-    run_async(run())
+    return run_async(run())
+
+
+@pytest.mark.parametrize("operator", ["<->", "<#>"])
+def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
+    vectors = np.random.default_rng(1).normal(size=(800, 16)).round(2)
+    assert measure_recall(vectors, vectors[:10], operator, limit=10) >= 0.95
+
+
+@pytest.mark.parametrize("operator", ["<#>", "<=>"])
+def test_hnsw_finds_the_nearest_of_clusters_far_from_the_origin(operator, monkeypatch):
+    monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
+    rng = np.random.default_rng(1)
+    centers = rng.normal(size=(10, 48))
+    vectors = (centers[rng.integers(0, 10, 1540)] + 0.5 * rng.normal(size=(1540, 48))).round(2)
+    vectors[:, 0] += 100
+    assert measure_recall(vectors[40:], vectors[:40], operator, limit=1) >= 0.95
 
 
 def record_calls(monkeypatch, owner, name):

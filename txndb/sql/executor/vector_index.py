@@ -63,6 +63,12 @@ def code_distances(operator: str, codes: Sequence[bytes], query: bytes) -> Array
     return measure(operator, matrix, load(query))
 
 
+def code_lengths(codes: Sequence[bytes]) -> Array:
+    """Return the Euclidean length of each of these quantized vectors."""
+    scales, matrix = _unpack(codes)
+    return scales.astype(float) * numpy().linalg.norm(matrix, axis=1)
+
+
 def is_angular(index: IndexDesc) -> bool:
     """Whether the index assigns vectors to lists by their direction alone. Its centroids are then unit vectors."""
     return index.classes[0].operators[0] in ("<=>", "<#>")

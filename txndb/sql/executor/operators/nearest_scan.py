@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator
 from math import ceil, inf, sqrt
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -20,7 +20,7 @@ from txndb.sql.executor.nearest import NearestRows
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, Values, pushed_down, scan_spans
 from txndb.sql.executor.scan_spec import Program
-from txndb.sql.executor.vector_index import VectorCodec, code_distances, quantize
+from txndb.sql.executor.vector_index import VectorCodec, code_distances, code_lengths, quantize
 from txndb.sql.types.embeddings import distance, load
 from txndb.txn.api import ScanOptions, Span
 
@@ -40,9 +40,37 @@ RECENT_SEARCHES: Final = 8
 RETRY_INDEX_EVERY: Final = 16
 _ROUNDING: Final = 1e-6
 """Distances that differ by less than this fraction may be equal but for rounding."""
-Candidates = list[tuple[float, bytes]]
-"""Estimated distances with primary keys, nearest first."""
+ERROR_FACTOR: Final = 2
+"""A row that was not fetched may have this many times the largest quantization error of those that were."""
 _entries: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+
+
+class Candidate(NamedTuple):
+    """An index entry, with the distance that its code suggests."""
+
+    estimate: float
+    primary_key: bytes
+    length: float
+    """The vector's length if it affects the distance but not the choice of a list, and otherwise 1."""
+
+
+Candidates = list[Candidate]
+"""The candidates of a search, nearest first."""
+
+
+def _is_settled(best: Candidates, farther: Candidates, top: int) -> bool:
+    """Return whether the candidates from farther lists stay out of the `top` best, so that later lists should too.
+
+    For the inner product, lists are chosen by direction alone, and a later list may hold a longer vector. So each
+    farther candidate must stay out even if it were as long as the longest.
+    """
+    if len(best) < top:
+        return False
+    longest = max(candidate.length for candidate in (*best, *farther))
+    return all(
+        min(estimate, estimate * longest / (length or longest or 1)) > best[top - 1].estimate
+        for estimate, _, length in farther
+    )
 
 
 def _wanted(x: ExecContext, values: Values) -> tuple[bytes, int] | None:
@@ -104,9 +132,9 @@ class VectorIndexScan(Operator):
     nearest to the query, ranks their entries by the distance estimated from the codes, and fetches the rows in that
     order.
 
-    It stops when the next estimate exceeds the k-th row's distance by more than the largest quantization error seen so
-    far, including the query vector's. If the candidates run out first, because of the filter, coarse codes or many
-    ties, it falls back to the exact search.
+    It stops when the next estimate exceeds the k-th row's distance by more than twice the largest quantization error
+    seen so far, including the query vector's. If the candidates run out first, because of the filter, coarse codes or
+    many ties, it falls back to the exact search.
     """
 
     values: Values
@@ -154,7 +182,7 @@ class VectorIndexScan(Operator):
             farther = await self._nearest_in(x, self.index.spans(query, 2 * probes, probes), query, most)
             if farther is None:
                 return []
-            is_settled = len(best) >= top and (not farther or farther[0][0] > best[top - 1][0])
+            is_settled = _is_settled(best, farther, top)
             best = sorted(best + farther)[:most]
             if is_settled:
                 break
@@ -180,8 +208,12 @@ class VectorIndexScan(Operator):
             if nearest.kept > 2 * CANDIDATES_MAX:
                 return None
         entries = _entries(nearest.page())
-        estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []
-        return sorted(zip(estimates, (self.primary_prefix + key for _, key in entries), strict=True))[:count]
+        if not entries:
+            return []
+        codes = [code for code, _ in entries]
+        keys = [self.primary_prefix + key for _, key in entries]
+        lengths = code_lengths(codes).tolist() if self._operator == "<#>" else [1.0] * len(codes)
+        return sorted(map(Candidate, nearest.measure(codes).tolist(), keys, lengths))[:count]
 
     def _is_beyond(self, estimate: float, error: float, last: float) -> bool:
         """Return whether rows with this estimated distance cannot displace the last row of the result."""
@@ -200,13 +232,15 @@ class VectorIndexScan(Operator):
         error = abs(float(own_estimate) - distance(self._operator, query, query))
         while piece := candidates[at : 2 * at + count + 8]:
             at += len(piece)
-            async for estimates, rows in self.fetcher.tagged(x, [e for e, _ in piece], [k for _, k in piece]):
+            tags = [candidate.estimate for candidate in piece]
+            keys = [candidate.primary_key for candidate in piece]
+            async for estimates, rows in self.fetcher.tagged(x, tags, keys):
                 if rows:
                     measured = exact.measure([one for (one,) in self.vectors(rows, x.params, x.env)]).tolist()
                     error = max(error, *(abs(a - b) for a, b in zip(estimates, measured, strict=True)))
                     found = found + rows
                     distances = sorted(distances + measured)
             if len(found) >= count and distances[count - 1] < inf:
-                if at == len(candidates) < most or self._is_beyond(piece[-1][0], error, distances[count - 1]):
+                if at == len(candidates) < most or self._is_beyond(tags[-1], ERROR_FACTOR * error, distances[count - 1]):
                     return found
         return None
