@@ -31,7 +31,13 @@ class StatisticsPeers:
         self._detector = detector
         target = int(Settings(services.settings).get("default_statistics_target"))
         self.refresher = Refresher(
-            services.statistics, node, node.env.time.monotonic_us, node.env.event, target, services.scheduler
+            services.statistics,
+            node,
+            node.env.time.monotonic_us,
+            node.env.event,
+            target,
+            services.scheduler,
+            services.statements.scans,
         )
         self._unnotified: dict[NodeId, None] = {}
         """The members that have not yet acknowledged that new statistics were stored."""

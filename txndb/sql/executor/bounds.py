@@ -21,8 +21,9 @@ from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder,
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec
-from txndb.sql.plan.physical import OPEN_BOUND, Bounds, KeyPartKind
+from txndb.sql.plan.physical import OPEN_BOUND, IndexScan, KeyPartKind
 from txndb.sql.types import EvalContext
+from txndb.sql.types.context import SEQUENTIAL, ScanTarget
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock, Span
 
@@ -51,9 +52,11 @@ class BoundsCode:
     The bound values are evaluated at run time, from the parameters and, in a lookup join, from the current left row.
     """
 
-    def __init__(self, index: IndexCodec, bounds: Bounds, gen: Codegen) -> None:
+    def __init__(self, index: IndexCodec, scan: IndexScan, gen: Codegen) -> None:
         self.index = index
-        self.bounds = bounds
+        self.bounds = bounds = scan.bounds
+        self.target: ScanTarget = scan.table.id, SEQUENTIAL if scan.is_sequential else index.id
+        """What the statistics count this scan as."""
         self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(gen, bounds.exprs())
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)

@@ -105,7 +105,7 @@ class ScanBuilder:
         if not self.reads_all or self.fetches or self.has_short_spans or self.is_short:
             return None
         program = make_program(self.table, self.index, node.layout, node.filters, self.gen(None), groups)
-        return None if program is None else (BoundsCode(self.index, node.bounds, self.gen(None)), program)
+        return None if program is None else (BoundsCode(self.index, node, self.gen(None)), program)
 
     def build(self) -> Operator:
         """Build a scan that is not the inner side of a lookup join."""
@@ -127,7 +127,7 @@ class ScanBuilder:
             and self.index.primary
             and all(part.kind == KeyPartKind.EQUAL for part in node.bounds.prefix)
         ):
-            bounds = BoundsCode(self.index, node.bounds, self.gen(None))
+            bounds = BoundsCode(self.index, node, self.gen(None))
             return PointScan(bounds, table.decode, self._filter(node, node.filters), node.lock)
         if self.is_short or (node.limit and self._is_one_span):
             return ShortScan(self.span_scan(), self.is_short)
@@ -171,7 +171,7 @@ class ScanBuilder:
         program = make_program(table, self.index, node.layout, node.filters, self.gen(None), asked)
         if program is None:
             return otherwise
-        bounds = BoundsCode(self.index, node.bounds, self.gen(None))
+        bounds = BoundsCode(self.index, node, self.gen(None))
         return NearestScan(values, bounds, program, self._decoder(self.index), otherwise)
 
     def _column_scan(self) -> ColumnScan | None:
@@ -197,7 +197,7 @@ class ScanBuilder:
         if program is None:
             return None
         return ColumnScan(
-            BoundsCode(index, node.bounds, self.gen(None)),
+            BoundsCode(index, node, self.gen(None)),
             program,
             columns_decoder(kinds, wanted),
             self._filter(entries, rest),
@@ -235,7 +235,7 @@ class ScanBuilder:
             )
         keep = self._filter(entries, early) if program is None else None
         return SpanScan(
-            BoundsCode(index, node.bounds, self.gen(outer)),
+            BoundsCode(index, node, self.gen(outer)),
             node.point,
             node.reverse,
             Fetcher(index.decode_page if fetches else self._decoder(index), keep, lock),

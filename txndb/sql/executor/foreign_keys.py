@@ -60,7 +60,7 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
-from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
+from txndb.sql.types.context import DEFAULT_CONTEXT, SEQUENTIAL, EvalContext
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
@@ -380,6 +380,7 @@ class Reference:
         txn = full_txn(txn_of(x))
         index = self._path
         if index is None:
+            x.env.scans[self.child.table.id, SEQUENTIAL] += 1
             primary = self.child.primary
             async for batch in txn.scan(
                 primary.start, primary.end, lock=Lock.SHARED, program=self._program(gone, x)
@@ -387,6 +388,7 @@ class Reference:
                 if rows := self._referring_rows([self.child.decode(value) for _, value in batch], gone):
                     yield await self._locked(rows, x, lock)
             return
+        x.env.scans[self.child.table.id, index.id] += len(gone)
         encode = index.prefixes_encoder(self._depth)
         columns = index.columns[: self._depth]
         values_of = ([row[self._partner[p]] for p in columns] for row in gone.values())

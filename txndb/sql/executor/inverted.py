@@ -35,6 +35,8 @@ class EntryCodec:
     ) -> None:
         self.index = index
         self.id = index.id
+        self.target = table.id, index.id
+        """What the statistics count a search of this index as."""
         self.written = (*index.inputs, *table.primary.columns)
         """The positions of the columns that determine a row's index entries."""
         self._prefix = index_prefix(table.id, index.id)

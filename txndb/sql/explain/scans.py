@@ -119,7 +119,7 @@ class ScanDescriber:
         if source := scan.search or scan.combination:
             node = self.on_table("Bitmap Heap Scan", table, alias)
             node.attach(self._bitmap(scan, source, scan.startup_cost), "Outer")
-        elif index is scan.index and is_primary and scan.bounds == ph.Bounds() and not scan.for_order:
+        elif index is scan.index and scan.is_sequential:
             node = self.on_table("Seq Scan", table, alias)
         else:
             node = self.on_table(

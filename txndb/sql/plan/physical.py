@@ -208,6 +208,11 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """The parameters whose literals might allow a better index, if the statement were planned with them."""
 
     @property
+    def is_sequential(self) -> bool:
+        """Whether the scan reads the whole table, without using the order of its primary key."""
+        return self.index.id == self.table.primary.id and self.bounds == Bounds() and not self.for_order
+
+    @property
     def orders_buckets(self) -> bool:
         """Whether the plan needs index order across several buckets of a hash-sharded index.
 

@@ -79,6 +79,7 @@ class SessionContext:
             user=info.user,
             database=info.database,
             session=self.functions,
+            scans=services.statements.scans,
         )
         info.attached_backend = Backend(
             env=self.env,

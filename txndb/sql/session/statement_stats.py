@@ -1,4 +1,4 @@
-"""Per-node statement statistics, for pg_stat_statements, pg_stat_database and metrics.
+"""Per-node statement statistics, for pg_stat_statements, the other statistics views and metrics.
 
 A statement's duration is measured until it returns its first rows, or until its COPY begins.
 """
@@ -22,6 +22,7 @@ from txndb.sql.catalog.activity import (
 from txndb.sql.catalog.virtual import ClusterStatements
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.redaction import fingerprint, for_log, with_short_lists
+from txndb.sql.types.context import ScanCounts
 from txndb.txn.tracing import StatementTrace
 
 KINDS_MAX: Final = 500
@@ -72,6 +73,7 @@ class Statements:
         """The total time that statements have spent in commit wait."""
         self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
         """The transactions that have ended, by database id."""
+        self.scans: ScanCounts = defaultdict(int)
         self._slow_us = slow_us
         self._wall_us = wall_us
         self._total_us = 0
@@ -143,8 +145,9 @@ class Statements:
     def report(self) -> StatementReport:
         """Return this node's statistics of successful statements."""
         entries = [(key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls]
+        scans = list(self.scans.items())
         return StatementReport(
-            entries, self._evictions, self._reset_us, dict(self.transactions), self._started_us
+            entries, self._evictions, self._reset_us, dict(self.transactions), self._started_us, scans
         )
 
     async def reports(self) -> list[StatementReport]:

@@ -28,6 +28,7 @@ from txndb.sql.catalog.statistics import TableSummary
 from txndb.sql.statistics.analyze import storage_parameter
 from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.summary import Changes, Claimed
+from txndb.sql.types.context import SEQUENTIAL, ScanCounts
 
 THRESHOLD: Final = 50
 SCALE_FACTOR: Final = 0.1
@@ -49,6 +50,8 @@ STORE_US: Final = 30_000_000
 RETRY_US: Final = 5_000_000
 CLAIM_US: Final = 60_000_000
 CLAIM_US_PER_ROW: Final = 20
+SCAN_COUNTS_MIN: Final = 1000
+"""A node looks for the scan counts of dropped objects when it has this many more than twice those that it last kept."""
 
 
 class RefreshHost(Protocol):
@@ -77,6 +80,7 @@ class Refresher:
         log: Callable[[str], None],
         target: int,
         scheduler: Scheduler,
+        scans: ScanCounts,
     ) -> None:
         self.is_behind = True
         """Whether another node may have stored statistics that this one lacks."""
@@ -87,6 +91,8 @@ class Refresher:
         self._log = log
         self._target = target
         self._scheduler = scheduler
+        self._scans = scans
+        self._scans_kept = 0
         self._running = self._was_shared = self._has_started = False
         self._retry_us = self._catalog_version = 0
         self._credit_us = float(CREDIT_US_MAX)
@@ -109,7 +115,13 @@ class Refresher:
         to_store = [table_id for table_id in self._cache.pending if self._is_worth_storing(table_id, now_us)]
         self._cache.to_examine.update(dict.fromkeys(self._maybe_due(now_us)))
         has_work = self._cache.to_examine and self._credit_us > 0
-        if has_work or to_store or self._cache.storing or (self.is_behind and self._was_shared):
+        if (
+            has_work
+            or self._has_many_scan_counts
+            or to_store
+            or self._cache.storing
+            or (self.is_behind and self._was_shared)
+        ):
             self._running = True
             self._host.spawn(self._run(to_store), "statistics")
 
@@ -157,6 +169,8 @@ class Refresher:
         self._stored_us.update(dict.fromkeys(to_store, self._now_us()))
         await service.store(to_store)
         cache.on_altered(key for key in to_store if key not in self._postponed)
+        if self._has_many_scan_counts:
+            await self._forget_scans_of_dropped()
         if not (cache.to_examine or cache.summaries):
             return
         examined = list(cache.to_examine)
@@ -167,6 +181,23 @@ class Refresher:
         for table_id in examined:
             if self._credit_us > 0 and cache.to_examine.pop(table_id, False) is None:
                 await self._examine_within_budget(table_id)
+
+    @property
+    def _has_many_scan_counts(self) -> bool:
+        return len(self._scans) > 2 * self._scans_kept + SCAN_COUNTS_MIN
+
+    async def _forget_scans_of_dropped(self) -> None:
+        """Remove the counts of tables and indexes that no longer exist, such as temporary ones."""
+        targets = list(self._scans)
+        catalog = (await self._service.reading()).catalog
+        for table_id, index_id in targets:
+            table = catalog.by_id(table_id)
+            if not isinstance(table, TableDesc) or index_id not in (
+                SEQUENTIAL,
+                *(one.id for one in table.all_indexes),
+            ):
+                del self._scans[table_id, index_id]
+        self._scans_kept = len(self._scans)
 
     async def _forget(self, table_ids: list[int]) -> None:
         await self._service.store(table_ids)

@@ -1,15 +1,16 @@
-"""Shows the statistics of tables: pg_stats, pg_statistic, pg_stat_user_tables, and the sizes in pg_class."""
+"""Shows the statistics of tables and indexes: pg_stats, pg_statistic, the pg_stat views, and the sizes in pg_class."""
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
@@ -19,6 +20,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Relation, Row, View
 from txndb.sql.types import text_formatter
+from txndb.sql.types.context import SEQUENTIAL, ScanTarget
 from txndb.sql.types.core import INT8, OID, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -146,7 +148,40 @@ def _time(unix_us: int) -> int | None:
     return unix_us - UNIX_EPOCH_US if unix_us else None
 
 
+def _scans_of_all_nodes(view: View) -> Mapping[ScanTarget, int] | None:
+    """Return the sums over the nodes that answer, or None if one of them runs a release that does not count scans."""
+    totals: Counter[ScanTarget] = Counter()
+    for report in wait(view.info.backend.statements.reports()):
+        if report.scans is None:
+            return None
+        totals.update(dict(report.scans))
+        yield_point(len(report.scans))
+    return totals
+
+
+def _scan_count(scans: Mapping[ScanTarget, int] | None, table: TableDesc, index_ids: list[int]) -> int | None:
+    if scans is None or not index_ids:
+        return None
+    return sum(scans[table.id, index_id] for index_id in index_ids)
+
+
+def pg_stat_user_indexes(view: View) -> Iterator[Row]:
+    scans = _scans_of_all_nodes(view)
+    for table in view.catalog.tables(view.info.database_id):
+        yield_point(10)
+        for index in () if table.strategy else table.named_indexes:
+            yield {
+                "relid": table.id,
+                "indexrelid": index.id,
+                "schemaname": schema_name(view, table.schema_id),
+                "relname": table.name,
+                "indexrelname": index.name,
+                "idx_scan": _scan_count(scans, table, [index.id]),
+            }
+
+
 def pg_stat_user_tables(view: View) -> Iterator[Row]:
+    scans = _scans_of_all_nodes(view)
     for table in view.catalog.tables(view.info.database_id):
         summary = view.info.statistics.summary(table.id, _reader(view.info))
         yield_point(10)
@@ -154,6 +189,8 @@ def pg_stat_user_tables(view: View) -> Iterator[Row]:
             "relid": table.id,
             "schemaname": schema_name(view, table.schema_id),
             "relname": table.name,
+            "seq_scan": _scan_count(scans, table, [SEQUENTIAL]),
+            "idx_scan": _scan_count(scans, table, [index.id for index in table.named_indexes]),
             "n_tup_ins": summary.inserted,
             "n_tup_upd": summary.updated,
             "n_tup_del": summary.deleted,
@@ -171,6 +208,7 @@ def pg_stat_user_tables(view: View) -> Iterator[Row]:
 
 
 pg_stat_all_tables = pg_stat_user_tables
+pg_stat_all_indexes = pg_stat_user_indexes
 
 
 def _counter(field: str, context: CatalogContext, oid: int) -> int:

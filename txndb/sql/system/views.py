@@ -108,21 +108,7 @@ def pg_statio_user_tables(view: View) -> Iterator[Row]:
         yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
 
 
-def pg_stat_user_indexes(view: View) -> Iterator[Row]:
-    """List the indexes. Their usage counters are not collected."""
-    for table in view.catalog.tables(view.info.database_id):
-        for index in table.named_indexes:
-            yield {
-                "relid": table.id,
-                "indexrelid": index.id,
-                "schemaname": schema_name(view, table.schema_id),
-                "relname": table.name,
-                "indexrelname": index.name,
-            }
-
-
 pg_statio_all_tables = pg_statio_user_tables
-pg_stat_all_indexes = pg_stat_user_indexes
 
 
 def pg_settings(view: View) -> Iterator[Row]:

@@ -7,9 +7,10 @@ draws a random number by itself. All times are microseconds since 2000-01-01 00:
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from txndb.errors import InternalError
 from txndb.sql.types.tid import Ctids
@@ -70,6 +71,12 @@ class Styles(NamedTuple):
 USUAL_STYLES = Styles()
 
 
+ScanTarget = tuple[int, int]
+"""A table's id, and the id of the index that a scan uses, or `SEQUENTIAL`."""
+SEQUENTIAL: Final = 0
+ScanCounts = defaultdict[ScanTarget, int]
+
+
 def _no_clock() -> int:
     raise InternalError("this evaluation context has no clock")
 
@@ -109,6 +116,8 @@ class EvalContext:
     schema: str = "public"
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
+    scans: ScanCounts = field(default_factory=lambda: defaultdict(int))
+    """The node's counts, to which the executor adds each scan that it starts."""
 
     def now_us(self) -> int:
         """Return the start time of the transaction, which is the value of now() and 'now'. If it is not set, read the

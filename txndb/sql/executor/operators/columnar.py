@@ -25,6 +25,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col
 from txndb.sql.types import EvalContext
+from txndb.sql.types.context import SEQUENTIAL
 from txndb.sql.types.representations import ValueKind
 
 
@@ -156,6 +157,8 @@ class ColumnarChoice(Operator):
                     )
                     hold.add(table.nbytes)
                 x.work.columnar = sorted(nodes)
+                for copied in chain.from_iterable(one.plan.tables for one in self.parts):
+                    x.env.scans[copied.table_id, SEQUENTIAL] += 1
             except ColumnarError as error:
                 chosen, results, x.work.columnar = self.on_rows, {}, error.message
                 hold.clear()

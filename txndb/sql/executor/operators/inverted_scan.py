@@ -54,6 +54,7 @@ class InvertedScan(Operator):
             yield rows
 
     async def _within(self, x: ExecContext, spans: list[Span]) -> AsyncIterator[Rows]:
+        x.env.scans[self.index.target] += 1
         if spans:
             async for _, entries in scan_spans(x, spans, ScanOptions(Lock.NONE)):
                 async for rows in self.fetcher.rows(
@@ -62,6 +63,7 @@ class InvertedScan(Operator):
                     yield rows
 
     async def _found(self, x: ExecContext, wanted: list[list[bytes]]) -> AsyncIterator[Rows]:
+        x.env.scans[self.index.target] += 1
         seen = ValueSet(x.lasting_account())
         for starts in wanted:
             start = await _rarest(x, starts)

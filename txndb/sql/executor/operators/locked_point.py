@@ -29,6 +29,7 @@ class LockedPoint(Operator):
 
     async def _read_committed(self, x: ExecContext, view: StatementView) -> Rows:
         scan = self.scan
+        x.env.scans[scan.bounds.target] += 1
         key = self.key(x)
         if key is None:
             return []

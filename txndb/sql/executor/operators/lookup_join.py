@@ -54,6 +54,7 @@ class LookupJoin(Operator):
             at = 0
             while rows := batch[at : at + min(size, self._keys_at_once())]:
                 at += len(rows)
+                x.env.scans[inner.bounds.target] += len(rows)
                 size = min(size * GROWTH, GET_KEYS_MAX)
                 if wanted == 0:
                     found: Found = [()] * len(rows)

@@ -222,6 +222,7 @@ class VectorIndexScan(Operator):
         return estimate - error >= last
 
     async def _search(self, x: ExecContext, query: bytes, count: int) -> Rows | None:
+        x.env.scans[self.index.target] += 1
         most = min(CANDIDATES_MAX, (count + 8) * (8 if self.fetcher.keep is None else 64))
         candidates = await self._candidates(x, query, count, most)
         exact = NearestRows(self._operator, query, count, False)
@@ -241,6 +242,8 @@ class VectorIndexScan(Operator):
                     found = found + rows
                     distances = sorted(distances + measured)
             if len(found) >= count and distances[count - 1] < inf:
-                if at == len(candidates) < most or self._is_beyond(tags[-1], ERROR_FACTOR * error, distances[count - 1]):
+                if at == len(candidates) < most or self._is_beyond(
+                    tags[-1], ERROR_FACTOR * error, distances[count - 1]
+                ):
                     return found
         return None

@@ -123,6 +123,7 @@ class PointScan(Operator):
     upgrades: UpgradeHistory = field(default_factory=UpgradeHistory)
 
     async def collect(self, x: ExecContext) -> Rows:
+        x.env.scans[self.bounds.target] += 1
         key = self.bounds.key((), x.params, x.env)
         if key is None:
             return []
@@ -172,12 +173,14 @@ class SpanScan(Operator):
         return None if None in sums else sum(check_bound(value, "LIMIT") or 0 for value in sums)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        x.env.scans[self.bounds.target] += 1
         return self.read(x, (), self.wanted(x), self.stops_early)
 
     def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         # OFFSET also locks the rows that it skips.
         if self.filters_here or (self.table or self.entries).lock:
             return super().after(x, skip)
+        x.env.scans[self.bounds.target] += 1
         return self.read(x, (), self.wanted(x), self.stops_early, skip=skip)
 
     async def read(
@@ -326,6 +329,7 @@ class ShortScan(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         scan = self.scan
+        x.env.scans[scan.bounds.target] += 1
         wanted = self.scan.wanted(x)
         is_cut = wanted is not None and wanted <= FIRST_ROWS and not scan.filters_here
         if is_cut or self.expects_few:
@@ -397,6 +401,7 @@ def pushed_down(
         options = ScanOptions(program=program(x.params, x.env, *last))
     except SqlError:
         return None
+    x.env.scans[bounds.target] += 1
     return ([answer for _, answer in pairs] async for _, pairs in scan_spans(x, spans, options))
 
 
