@@ -111,9 +111,9 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
 async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
-    if isinstance(node, ast.CreateIndex):
-        await wait_for_other_index_builds(session, block, node)
-    context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
+    tag = STATEMENTS[type(node)].name
+    await wait_for_other_index_builds(session, block, node, tag)
+    context = partial(ddl_context, session, block, tag)
     c = await context()
     fired = None
     if (params or source.variables is not None) and isinstance(node, ast.CreateTableAs):
