@@ -46,3 +46,10 @@ def test_user_defined_uuidv7_function_takes_precedence_over_the_builtin(conn):
     row = conn.execute("SELECT uuidv7(), uuid_extract_version(pg_catalog.uuidv7())").fetchone()
     conn.rollback()
     assert row == ("mine", 7)
+
+
+def test_uuidv7_shifts_its_timestamp_by_an_interval(conn):
+    age = "extract(epoch FROM clock_timestamp() - uuid_extract_timestamp(uuidv7('-48 hours')))"
+    assert conn.execute(f"SELECT round({age} / 3600), uuidv7(NULL)").fetchone() == (48, None)
+    with pytest.raises(txndb.DataError, match="out of range"):
+        conn.execute("SELECT uuidv7('-200 years')")

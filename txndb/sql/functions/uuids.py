@@ -7,10 +7,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import INT2, TEXT, TIMESTAMPTZ, UUID
+from txndb.sql.types.core import INT2, INTERVAL, TEXT, TIMESTAMPTZ, UUID
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sql.types.datetime.interval import Interval, add_to_timestamptz
+from txndb.sqlstate import SqlState
 
 _V1_TICKS_BEFORE_2000: Final = 0x01B21DD213814000 + UNIX_EPOCH_US * 10
 """Version 1 counts units of 100 ns since 15 October 1582."""
@@ -47,11 +50,16 @@ def ossp_members() -> Iterator[Builtin]:
     yield Function("uuid_ns_x500", (), UUID, lambda: uuid.NAMESPACE_X500.bytes)
 
 
-def _uuid_v7(ctx: EvalContext) -> bytes:
-    """Return a UUID that begins with the time, and is greater than the session's previous one."""
+def _uuid_v7(ctx: EvalContext, shift: Interval | None = None) -> bytes:
+    """Return a UUID that begins with the time plus `shift`. The time is later than that of the session's last call."""
     ticks = (ctx.clock_us() + UNIX_EPOCH_US) * _V7_TICKS_PER_MS // 1000
     ctx.last_uuid_ticks = max(ticks, ctx.last_uuid_ticks + 1)
     milliseconds, fraction = divmod(ctx.last_uuid_ticks, _V7_TICKS_PER_MS)
+    if shift is not None:
+        shifted_us = add_to_timestamptz(milliseconds * 1000 - UNIX_EPOCH_US, shift, ctx.zone)
+        milliseconds = (shifted_us + UNIX_EPOCH_US) // 1000
+        if not 0 <= milliseconds < 1 << 48:
+            raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp out of range for UUID version 7")
     return (milliseconds << 16 | 0x7000 | fraction).to_bytes(8) + _uuid_v4(ctx)[8:]
 
 
@@ -67,7 +75,7 @@ def _timestamp(value: bytes) -> int | None:
 
 AFTER_POSTGRESQL_15: Final = (
     Function("uuidv4", (), UUID, _uuid_v4, needs="rand"),
-    Function("uuidv7", (), UUID, _uuid_v7, needs="rand"),
+    Function("uuidv7", (INTERVAL,), UUID, _uuid_v7, needs="rand", optional=1),
     Function("uuid_extract_version", (UUID,), INT2, _version),
     Function("uuid_extract_timestamp", (UUID,), TIMESTAMPTZ, _timestamp),
 )
