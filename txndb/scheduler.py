@@ -1,18 +1,18 @@
 """Admission control: the scheduler that divides the time of a node's event loop among tenants (roles or databases).
 
-A *job* is work such as a statement or a background task. It runs in *steps*, from one suspension of its coroutine to
+A *flow* is work such as a statement or a background task. It runs in *steps*, from one suspension of its coroutine to
 the next, and each step's time is charged to its tenant. Each *turn* (iteration) of the event loop has a time budget,
-its *slice*. Once that is spent, jobs wait for a later turn, either before their first step or when they voluntarily
-yield to the loop. A job that is woken by a reply or a granted lock continues at once. Raft, leases and timers are not
-jobs, so they run in every turn.
+its *slice*. Once that is spent, flows wait for a later turn, either before their first step or when they voluntarily
+yield to the loop. A flow that is woken by a reply or a granted lock continues at once. Raft, leases and timers are not
+flows, so they run in every turn.
 
 Tenants are served in order of their virtual time, which is their processor time divided by their weight (start-time
 fair queueing). Within a tenant, transactions that hold locks go first. Background work is a tenant of low weight.
 
 Invariants:
 
-1. No waiting job starts in a turn that has spent its slice (rule Q1).
-2. A job holds no scheduler resource between its steps, so one that waits for a lock or a client blocks no other job
+1. No waiting flow starts in a turn that has spent its slice (rule Q1).
+2. A flow holds no scheduler resource between its steps, so one that waits for a lock or a client blocks no other flow
    (rule Q2).
 3. Of the tenants that wait and are within their limits, the one with the least virtual time is next (rule Q5).
 
@@ -35,7 +35,7 @@ import msgspec
 T = TypeVar("T")
 
 SLICE_US: Final = 10_000
-"""The time budget for jobs in one turn of the event loop. Messages of one turn share frames and log writes."""
+"""The time budget for flows in one turn of the event loop. Messages of one turn share frames and log writes."""
 SHARED_SLICE_US: Final = 500
 """The time budget per turn while several tenants are active. It is short, so that none waits long for another."""
 RECENT_US: Final = 1_000_000
@@ -43,7 +43,7 @@ RECENT_US: Final = 1_000_000
 STEP_US: Final = 20
 """This is added to each step's time, for the work on sockets that goes with it."""
 EMPTY_TURNS_MAX: Final = 8
-"""After a step overruns the time budget, waiting jobs skip one event loop iteration per budget used, up to
+"""After a step overruns the time budget, waiting flows skip one event loop iteration per budget used, up to
 this many.
 """
 CREDIT_US: Final = 5_000
@@ -51,10 +51,10 @@ CREDIT_US: Final = 5_000
 BURST_US: Final = 100_000
 """A tenant with a CPU limit may accumulate unused allowance for this long, and then spend it in a burst."""
 LOCK_HOLDERS_FACTOR: Final = 8
-"""Within a tenant, jobs that hold locks get at most this many times the CPU time of its other jobs, so that those do
+"""Within a tenant, flows that hold locks get at most this many times the CPU time of its other flows, so that those do
 not starve.
 """
-CONGESTED_JOBS: Final = 8
+CONGESTED_FLOWS: Final = 8
 """Once this many of a tenant's scans wait at a leaseholder, it tells the gateway that further scans are queued."""
 LONG_WAIT_US: Final = 50_000
 WEIGHT: Final = 100
@@ -77,7 +77,7 @@ BACKGROUND: Final = Share(0, 0, WEIGHT // 10)
 
 
 class Tenant:
-    """One tenant's processor time accounting and job queues on one node."""
+    """One tenant's processor time accounting and flow queues on one node."""
 
     def __init__(self, scheduler: Scheduler, share: Share) -> None:
         self.scheduler = scheduler
@@ -87,19 +87,19 @@ class Tenant:
         self.virtual_time = 0.0
         self.allowed_us = 0
         """The earliest time at which the tenant's processor limit allows another step."""
-        self.lock_holders: deque[Job] = deque()
-        self.others: deque[Job] = deque()
+        self.lock_holders: deque[Flow] = deque()
+        self.others: deque[Flow] = deque()
         self.lead_us = 0
-        """How far the tenant's lock-holding jobs are ahead of its other waiting jobs, in weighted processor time."""
+        """How far the tenant's lock-holding flows are ahead of its other waiting flows, in weighted processor time."""
         self.remote_scans = 0
         """The number of the tenant's snapshot scans that other nodes have not answered yet."""
         self.scan_window = math.inf
-        """The limit on unanswered scans until `congested_until_us`. At the limit, only jobs that hold locks may run."""
+        """The limit on unanswered scans until `congested_until_us`. At the limit, only lock holders may run."""
         self.congested_until_us = 0
 
     @property
     def has_long_queue(self) -> bool:
-        return len(self.lock_holders) >= CONGESTED_JOBS
+        return len(self.lock_holders) >= CONGESTED_FLOWS
 
     def is_congested(self) -> bool:
         return self.remote_scans >= self.scan_window and self.scheduler.now_us() < self.congested_until_us
@@ -120,7 +120,7 @@ class Tenant:
             self.scheduler.wake()
 
     def ready_us(self) -> int:
-        """Return the earliest time at which one of the tenant's waiting jobs may start."""
+        """Return the earliest time at which one of the tenant's waiting flows may start."""
         allowed_us = self.allowed_us if self.share.limit_percent else 0
         is_held = not self.lock_holders and self.is_congested()
         return max(allowed_us, self.congested_until_us) if is_held else allowed_us
@@ -130,7 +130,7 @@ TENANT: Final[ContextVar[Tenant | None]] = ContextVar("TENANT", default=None)
 """The tenant for which the running task works."""
 
 
-class Job:
+class Flow:
     """Sequential work of a tenant: a session's statements, a batch, a peer's request or a background task."""
 
     __slots__ = ("holds_locks", "queue", "since_us", "start", "tenant")
@@ -138,13 +138,13 @@ class Job:
     def __init__(self, tenant: Tenant, holds_locks: Callable[[], bool] = bool) -> None:
         self.tenant = tenant
         self.holds_locks = holds_locks
-        self.queue: deque[Job] | None = None
-        """The queue in which the job has been waiting since `since_us`, or None if it is not waiting."""
+        self.queue: deque[Flow] | None = None
+        """The queue in which the flow has been waiting since `since_us`, or None if it is not waiting."""
         self.since_us = 0
         self.start: Callable[[], None]
 
     def withdraw(self) -> None:
-        """Remove the job from its queue, if it is waiting."""
+        """Remove the flow from its queue, if it is waiting."""
         if self.queue is not None:
             self.queue.remove(self)
             self.queue = None
@@ -154,7 +154,7 @@ class Job:
 class Wakeup(asyncio.Future[None]):
     """A future whose `resume_task` runs the waiting task immediately, instead of in the event loop's next iteration.
 
-    This lets the scheduler measure a step before it chooses the next job, and lets a connection start a statement in
+    This lets the scheduler measure a step before it chooses the next flow, and lets a connection start a statement in
     the iteration in which it arrives.
     """
 
@@ -186,7 +186,7 @@ class Scheduler:
         """
         self._tenants = {(0, 0): self.background}
         self._waiting: dict[Tenant, None] = {}
-        """The tenants that may have waiting jobs."""
+        """The tenants that may have waiting flows."""
         self._virtual_time = 0.0
         self._slice_us = SLICE_US
         self._spent_us = self._charged_us = self._empty_turns = 0
@@ -216,7 +216,7 @@ class Scheduler:
             self._tenants = {key: one for key, one in self._tenants.items() if one in kept}
 
     def may_run(self, tenant: Tenant) -> bool:
-        """Return whether a job of `tenant` may run now, instead of being queued.
+        """Return whether a flow of `tenant` may run now, instead of being queued.
 
         Normally the current event loop iteration must have budget left. A tenant that has had less time than the others
         may exceed the budget.
@@ -241,7 +241,7 @@ class Scheduler:
 
     @property
     def is_overloaded(self) -> bool:
-        """Whether a recent scheduling round ended with jobs still in the queue."""
+        """Whether a recent scheduling round ended with flows still in the queue."""
         return self.now_us() < self._overloaded_until_us
 
     @property
@@ -272,41 +272,41 @@ class Scheduler:
         if self._spent_us >= self._slice_us and not self._is_turn_due:
             self._schedule_turn()
 
-    # --- jobs
+    # --- flows
 
-    def enqueue(self, job: Job, start: Callable[[], None]) -> None:
-        """Queue a job that cannot run yet. `start` is called when its turn comes, and its time is charged to the
+    def enqueue(self, flow: Flow, start: Callable[[], None]) -> None:
+        """Queue a flow that cannot run yet. `start` is called when its turn comes, and its time is charged to the
         tenant.
         """
-        tenant = job.tenant
-        job.queue = tenant.lock_holders if job.holds_locks() else tenant.others
-        job.start, job.since_us = start, self.now_us()
-        job.queue.append(job)
+        tenant = flow.tenant
+        flow.queue = tenant.lock_holders if flow.holds_locks() else tenant.others
+        flow.start, flow.since_us = start, self.now_us()
+        flow.queue.append(flow)
         self._waiting[tenant] = None
         self.wake()
 
     @coroutine
-    def _wait(self, job: Job) -> Generator[Any, None, None]:
+    def _wait(self, flow: Flow) -> Generator[Any, None, None]:
         wakeup = Wakeup()
-        self.enqueue(job, wakeup.resume_task)
+        self.enqueue(flow, wakeup.resume_task)
         try:
             yield from wakeup
         finally:
-            job.withdraw()
+            flow.withdraw()
 
     @coroutine
-    def run(self, job: Job, work: Awaitable[T], *, waits: bool) -> Generator[Any, None, T]:
-        """Await `work`, charging the time between its suspensions to the job's tenant.
+    def run(self, flow: Flow, work: Awaitable[T], *, waits: bool) -> Generator[Any, None, T]:
+        """Await `work`, charging the time between its suspensions to the flow's tenant.
 
         Whenever it yields voluntarily and may not continue, it is queued. With `waits`, it is also queued before it
         starts.
         """
-        TENANT.set(job.tenant)
+        TENANT.set(flow.tenant)
         steps = work.__await__()
         error: BaseException | None = None
         if waits:
             try:
-                yield from self._wait(job)
+                yield from self._wait(flow)
             except BaseException:
                 steps.close()
                 raise
@@ -318,11 +318,11 @@ class Scheduler:
                 return cast(T, end.value)
             finally:
                 error = None
-                self.charge(job.tenant, began_us)
+                self.charge(flow.tenant, began_us)
             try:
                 yield awaited
-                if awaited is None and not self.may_run(job.tenant):
-                    yield from self._wait(job)
+                if awaited is None and not self.may_run(flow.tenant):
+                    yield from self._wait(flow)
             except GeneratorExit:
                 steps.close()
                 raise
@@ -332,8 +332,8 @@ class Scheduler:
     async def run_for(
         self, tenant: Tenant, work: Callable[[], Awaitable[T]], *, holds_locks: bool = False
     ) -> T:
-        """Run work as a new job of a tenant."""
-        return await self.run(Job(tenant, lambda: holds_locks), work(), waits=not self.may_run(tenant))
+        """Run work as a new flow of a tenant."""
+        return await self.run(Flow(tenant, lambda: holds_locks), work(), waits=not self.may_run(tenant))
 
     def in_background(self, work: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Run work that no statement waits for."""
@@ -346,7 +346,7 @@ class Scheduler:
         asyncio.get_running_loop().call_soon(self._turn)
 
     def _turn(self) -> None:
-        """Reset the time budget for this event loop iteration, and start waiting jobs until it is spent."""
+        """Reset the time budget for this event loop iteration, and start waiting flows until it is spent."""
         if self._spent_us >= 2 * self._slice_us and self._empty_turns < EMPTY_TURNS_MAX:
             self._spent_us -= self._slice_us
             self._empty_turns += 1
@@ -363,8 +363,8 @@ class Scheduler:
                 if self.is_shared:
                     self.let_threads_run()
                 break
-            self._start_next_job(tenant)
-        else:  # every waiting job has run, so past usage is forgiven
+            self._start_next_flow(tenant)
+        else:  # every waiting flow has run, so past usage is forgiven
             self._virtual_time = max(self._virtual_time, self._last.virtual_time)
         self._is_turn_due = False
         if tenant is not None or self._spent_us >= self._slice_us:
@@ -385,18 +385,18 @@ class Scheduler:
                 ready.append(tenant)
         return min(ready, key=_VIRTUAL_TIME, default=None)
 
-    def _start_next_job(self, tenant: Tenant) -> None:
+    def _start_next_flow(self, tenant: Tenant) -> None:
         others = tenant.others
         overtakes = bool(tenant.lock_holders) and (not others or tenant.lead_us < SLICE_US)
-        job = (tenant.lock_holders if overtakes else others).popleft()
-        start = job.start
-        job.queue = None
-        del job.start
+        flow = (tenant.lock_holders if overtakes else others).popleft()
+        start = flow.start
+        flow.queue = None
+        del flow.start
         self._virtual_time = max(self._virtual_time, tenant.virtual_time)
         spent_us = self._spent_us
         self._charged_us = self.now_us()
         self._wait_count += 1
-        self._waited_us += self._charged_us - job.since_us
+        self._waited_us += self._charged_us - flow.since_us
         start()
         self.charge(tenant, self._charged_us)
         cost_us = self._spent_us - spent_us

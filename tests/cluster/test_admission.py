@@ -95,7 +95,7 @@ class Tenants:
         """Use up the CPU allowance of a role that is limited to 1 %, so that its next statements are queued."""
         (session,) = self.sessions(user)
         self.ask(session, SCAN, ADD.format(0), READ)
-        session.context.job.tenant.allowed_us = self.scheduler.now_us() + 2_000_000
+        session.context.flow.tenant.allowed_us = self.scheduler.now_us() + 2_000_000
 
 
 @pytest.fixture
@@ -306,7 +306,7 @@ def test_tenant_cannot_change_its_own_cpu_share(tenants):
 
     tenants.admin("CREATE ROLE cy LOGIN")
     tenant_of = {
-        user: tenants.sessions(user, database="shop")[0].context.job.tenant for user in ("ann", "bob", "cy")
+        user: tenants.sessions(user, database="shop")[0].context.flow.tenant for user in ("ann", "bob", "cy")
     }
     assert tenant_of["bob"] is tenant_of["cy"] and tenant_of["bob"].share.limit_percent == 50
     assert (tenant_of["ann"].share.weight, tenant_of["ann"].share.limit_percent) == (5, 50)
@@ -320,7 +320,7 @@ def test_cpu_shares_require_cluster_version_9():
 
 def test_peer_with_a_stale_catalog_does_not_restore_an_old_cpu_limit(tenants):
     (session,) = tenants.sessions("ann")
-    old = session.context.job.tenant.share
+    old = session.context.flow.tenant.share
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10")
     tenants.world.wait(1.1)
     assert tenants.scheduler.tenant(old).share.limit_percent == 10
@@ -333,7 +333,7 @@ def test_extended_protocol_commit_does_not_wait_for_admission(tenants):
     async def write_and_sync():
         session.transactions.open_implicit()
         await session.execute(ADD.format(1))
-        session.context.job.tenant.allowed_us = tenants.scheduler.now_us() + 5_000_000
+        session.context.flow.tenant.allowed_us = tenants.scheduler.now_us() + 5_000_000
         began_s = tenants.world.loop.time()
         await session.prepare("", "COMMIT")
         await session.sync()

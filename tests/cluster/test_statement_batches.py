@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import TxndbError
-from txndb.sql.session.batching.member import Member
+from txndb.sql.session.batching.statement import BatchedStatement
 
 GATEWAY = 2
 ADD = "UPDATE t SET v = v + 1 WHERE k = {} RETURNING v"
@@ -236,7 +236,7 @@ def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock
         session = clients.sessions[len(tasks)]
         tasks.append(clients.world.start(session.execute(ADD.format(1))))
         clients.world.wait(0.02)
-        return session._session._submitter._member
+        return session._session._submitter._statement
 
     def cancel(number):
         clients.world.hosts[GATEWAY - 1].incarnation.call_soon(clients.sessions[number]._session.cancel)
@@ -244,26 +244,26 @@ def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock
         clients.world.wait(0.02)
 
     # Each cancel aborts the waiting batch. The last two batches both inherit the age of the second statement.
-    members = [arrive(), arrive(), arrive()]
+    statements = [arrive(), arrive(), arrive()]
     cancel(0)
-    members.append(arrive())
+    statements.append(arrive())
     cancel(2)
-    members.append(arrive())
+    statements.append(arrive())
     cancel(3)
     cancel(4)
-    assert len({member.age for member in members} - {None}) == 5
+    assert len({statement.age for statement in statements} - {None}) == 5
 
 
 def test_statement_batches_create_no_python_reference_cycles(clients):
-    def count_members():
-        return sum(type(one) is Member for one in gc.get_objects())
+    def count_statements():
+        return sum(type(one) is BatchedStatement for one in gc.get_objects())
 
     gc.collect()
     gc.disable()
     try:
-        before = count_members()
+        before = count_statements()
         clients.together(*[ADD.format(1)] * 4, *[READ.format(1)] * 4, batches=2)
         clients.world.wait(0.1)
-        assert count_members() <= before
+        assert count_statements() <= before
     finally:
         gc.enable()

@@ -21,7 +21,7 @@ from txndb.server.embedded import open_embedded
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.session.batching.member import Member
+from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.queries.portals import Portal
 
 SYNC = b"S\0\0\0\4"
@@ -247,7 +247,9 @@ def test_idle_session_frees_the_memory_of_its_last_result(pair):
     client.ask(frontend.query("INSERT INTO t (k, name) VALUES (1, 'x')"), query, query)
     client.ask(SYNC)
     gc.collect()
-    assert not [one for one in gc.get_objects() if type(one) is Member and "repeat" in one.source.text]
+    assert not [
+        one for one in gc.get_objects() if type(one) is BatchedStatement and "repeat" in one.source.text
+    ]
 
 
 @pytest.mark.parametrize("in_block", [False, True])

@@ -90,7 +90,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
-from txndb.scheduler import TENANT, Job
+from txndb.scheduler import TENANT, Flow
 from txndb.sql.large_values import (
     CHARGED,
 )
@@ -631,8 +631,8 @@ class Node:
         if is_long and not scheduler.may_run(tenant):
             if tenant.has_long_queue:
                 self.send(sender, KvResponse(item.number, api.Waiting()))
-            job = Job(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.
-            scheduler.enqueue(job, lambda: self._serve_request(sender, item))
+            flow = Flow(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.
+            scheduler.enqueue(flow, lambda: self._serve_request(sender, item))
         else:
             began_us = scheduler.now_us()
             self._serve_request(sender, item)
@@ -863,7 +863,7 @@ class Node:
         """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""
         leftovers = [f"transaction {attempt.hex()}" for attempt in self.transactions]
         if self.scheduler.waiting_count:
-            leftovers.append("jobs that wait for admission (Q2)")
+            leftovers.append("flows that wait for admission (Q2)")
         if not self.clock.within_bound():
             leftovers.append("the clock is not known to be within its bound (T1)")
         if self.store.resources.full_peers or not self.store.capacity.has_room:

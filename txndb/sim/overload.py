@@ -26,7 +26,7 @@ from txndb.sql.session.guard import Guard
 
 OVERLOADED_SHARE: Final = 0.15
 _STEPS_US: Final = (1_000, 3_000, 6_000)
-_start_next_job = Scheduler._start_next_job
+_start_next_flow = Scheduler._start_next_flow
 
 
 def _turn_after_spent_time(self: Scheduler) -> None:
@@ -35,14 +35,14 @@ def _turn_after_spent_time(self: Scheduler) -> None:
 
 
 def _start_checked(self: Scheduler, tenant: Tenant) -> None:
-    assert self._spent_us < self._slice_us, "admission: a job starts in a turn that has spent its slice"
+    assert self._spent_us < self._slice_us, "admission: a flow starts in a turn that has spent its slice"
     passed = [
         one
         for one in self._waiting
         if (one.others or one.lock_holders) and not one.ready_us() and one.virtual_time < tenant.virtual_time
     ]
     assert not passed, "admission: a tenant is passed over for one that has had more time"
-    _start_next_job(self, tenant)
+    _start_next_flow(self, tenant)
 
 
 def slow_processor(step_us: int) -> tuple[Variant, ...]:
@@ -51,7 +51,7 @@ def slow_processor(step_us: int) -> tuple[Variant, ...]:
         Variant(scheduler, "STEP_US", step_us),
         Variant(scheduler, "SHARED_SLICE_US", step_us),
         Variant(Scheduler, "_schedule_turn", _turn_after_spent_time),
-        Variant(Scheduler, "_start_next_job", _start_checked),
+        Variant(Scheduler, "_start_next_flow", _start_checked),
     )
 
 
@@ -73,7 +73,7 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
             tenants.assign_tenant(context, catalog)
             return
         share = shares[context.info.backend_pid % len(shares)]
-        tenant = context.job.tenant = context.services.scheduler.tenant(share)
+        tenant = context.flow.tenant = context.services.scheduler.tenant(share)
         tenant.queue_length_max = length_max
         tenant.queue_delay_us_max = delay_us_max
 
@@ -88,7 +88,7 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
 
     return (
         *slow_processor(step_us),
-        Variant(scheduler, "CONGESTED_JOBS", 0),
+        Variant(scheduler, "CONGESTED_FLOWS", 0),
         Variant(startup, "assign_tenant", assign_tenant),
         Variant(backend_status, "assign_tenant", assign_tenant),
         Variant(Guard, "run", run_checked),

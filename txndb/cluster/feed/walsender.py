@@ -162,7 +162,7 @@ class WalSender:
         is_behind = window.end - stream.resolved_ts > make_timestamp(CATCH_UP_US)
         self._use.state = "catchup" if is_behind else "streaming"
         self._use.awaited_ranges = window.awaited_ranges
-        tenant = scheduler.background if is_behind else self._session.context.job.tenant
+        tenant = scheduler.background if is_behind else self._session.context.flow.tenant
         await scheduler.run_for(tenant, partial(self._advance, window), holds_locks=True)
 
     async def _advance(self, window: Window) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final
 
-from txndb.scheduler import Job, Scheduler, Tenant
+from txndb.scheduler import Flow, Scheduler, Tenant
 from txndb.sim.broken.variants import Variant
 from txndb.sql.session.guard import Guard
 
@@ -15,11 +15,11 @@ _refusal = Guard._refusal
 _run = Scheduler.run
 
 
-async def _run_in_slot(self: Scheduler, job: Job, work: Awaitable[Any], *, waits: bool) -> Any:
-    """Break rule Q2: a node runs one job at a time, so a job that waits for a lock blocks all the others."""
+async def _run_in_slot(self: Scheduler, flow: Flow, work: Awaitable[Any], *, waits: bool) -> Any:
+    """Break rule Q2: a node runs one flow at a time, so a flow that waits for a lock blocks all the others."""
     try:
         async with vars(self).setdefault("slot", asyncio.Lock()):
-            return await _run(self, job, work, waits=waits)
+            return await _run(self, flow, work, waits=waits)
     finally:
         getattr(work, "close", lambda: None)()
 

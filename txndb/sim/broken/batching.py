@@ -7,8 +7,8 @@ from typing import Final
 
 from txndb.sim.broken.variants import Variant
 from txndb.sql.session.batching import batch
-from txndb.sql.session.batching.batch import Batch, ReadBatch, WriteBatch
-from txndb.sql.session.batching.member import Member
+from txndb.sql.session.batching.batch import ReadBatch, StatementBatch, WriteBatch
+from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.context import SessionContext
 
 _read = ReadBatch._execute
@@ -34,23 +34,23 @@ async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
 async def _answer_before_commit(self: WriteBatch) -> None:
     """Break rule B2: acknowledge the statements of a batch before the batch commits."""
     await _write(self)
-    for member in list(self._members):
-        self._remove(member)
-        member.on_end(member, True)
+    for statement in list(self._statements):
+        self._remove(statement)
+        statement.on_end(statement, True)
 
 
-def _keep_failed_writes(self: WriteBatch, member: Member) -> bool:
+def _keep_failed_writes(self: WriteBatch, statement: BatchedStatement) -> bool:
     """Break rule B3: keep the writes of a failed statement in its batch."""
-    waits = _advance(self, member)
-    if member.error is not None and member in self._members:
-        self._take_effect(member)
+    waits = _advance(self, statement)
+    if statement.error is not None and statement in self._statements:
+        self._take_effect(statement)
     return waits
 
 
-def _cancel_without_abort(self: Batch, member: Member) -> None:
+def _cancel_without_abort(self: StatementBatch, statement: BatchedStatement) -> None:
     """Break rule B4: report a batched statement as cancelled at once, but keep its writes."""
-    if member.wanted is None:
-        self._send_alone(member)
+    if statement.wanted is None:
+        self._send_alone(statement)
     else:
         self.stop()
 
@@ -58,9 +58,9 @@ def _cancel_without_abort(self: Batch, member: Member) -> None:
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "B1": [Variant(ReadBatch, "_execute", _read_at_earlier_timestamp)],
     "B2": [Variant(WriteBatch, "_execute", _answer_before_commit)],
-    "B2-order": [Variant(WriteBatch, "_has_stale_reads", lambda self, member: False)],
+    "B2-order": [Variant(WriteBatch, "_has_stale_reads", lambda self, statement: False)],
     "B3": [Variant(WriteBatch, "_advance", _keep_failed_writes)],
-    "B4": [Variant(Batch, "interrupt", _cancel_without_abort)],
+    "B4": [Variant(StatementBatch, "interrupt", _cancel_without_abort)],
     "B4-catalog": [
         Variant(batch, "may_run", lambda found, block: True),
         Variant(SessionContext, "join_batch", lambda self, block: None),

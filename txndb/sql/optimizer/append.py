@@ -19,7 +19,7 @@ from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRows
 from txndb.sql.types.core import TEXT
 
-PROBED_TABLES_MAX: Final = 3
+ESTIMATED_TABLES_MAX: Final = 3
 
 
 def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
@@ -70,14 +70,14 @@ def _plan_children(
     """Plan the scan of each child table. Only the largest tables keep their parameter-dependent estimates (`Probe`),
     because these are evaluated on every execution.
     """
-    probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda child: context.statistics(child.table).rows)
-    probes = context.estimator.values.probes
+    largest = nlargest(ESTIMATED_TABLES_MAX, tables, key=lambda child: context.statistics(child.table).rows)
+    estimates = context.estimator.values.estimates
     plans = []
     for child in tables:
-        probe_count = len(probes)
+        estimate_count = len(estimates)
         plans.append(_plan_child(context, scan, child, wanted))
-        if child not in probed:
-            del probes[probe_count:]
+        if child not in largest:
+            del estimates[estimate_count:]
     return tuple(plans)
 
 

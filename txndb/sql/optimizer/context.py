@@ -83,7 +83,7 @@ class PlanContext:
     def is_draft(self) -> bool:
         """Whether this plan will never run, because each execution is going to get a custom plan."""
         values = self.estimator.values
-        is_generic = values.params is None and self.has_choices and bool(values.probes)
+        is_generic = values.params is None and self.has_choices and bool(values.estimates)
         return is_generic and self.settings.plan_cache_mode != "force_generic_plan"
 
     def penalty(self, method: str) -> float:

@@ -1,8 +1,8 @@
 """Custom plans: decides which executions of a statement can share a plan.
 
 A statement is first planned without its parameter values, which gives the generic plan. The planner records each
-estimate that depends on a parameter as a probe (`values.Probe`), such as the selectivity of `x < $1`. If estimates
-affected the plan, each execution evaluates the probes with its own values. Executions whose results have the same
+estimate that depends on a parameter (`values.ParameterEstimate`), such as the selectivity of `x < $1`. If estimates
+affected the plan, each execution evaluates the estimates with its own values. Executions whose results have the same
 orders of magnitude, and that agree on whether reads take locks, share a custom plan. Making one repeats only the
 physical planning, never the binding or the rewrite rules.
 """
@@ -15,11 +15,11 @@ from typing import Final
 from txndb.datum import Datum
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer.context import PlanContext
-from txndb.sql.optimizer.values import Probe
+from txndb.sql.optimizer.values import ParameterEstimate
 from txndb.sql.plan.physical import Plan, Signature
 from txndb.sql.types import EvalContext
 
-PROBES_MAX: Final = 64
+ESTIMATES_MAX: Final = 64
 
 
 class PlanChoices:
@@ -31,9 +31,11 @@ class PlanChoices:
         self._generation = context.generation
         self._tables = context.tables
         is_generic = context.settings.plan_cache_mode == "force_generic_plan"
-        self._probes: list[Probe] = [] if is_generic else context.estimator.values.probes[:PROBES_MAX]
+        self._estimates: list[ParameterEstimate] = (
+            [] if is_generic else context.estimator.values.estimates[:ESTIMATES_MAX]
+        )
         self.plans_each_time = context.settings.plan_cache_mode == "force_custom_plan"
-        self.generic_signature: Signature | None = None if self._probes else (context.locking,)
+        self.generic_signature: Signature | None = None if self._estimates else (context.locking,)
         """The `signature` of the executions that can use the generic plan, or None if all need a custom plan."""
 
     def is_current(self, info: SessionInfo) -> bool:
@@ -53,8 +55,8 @@ class PlanChoices:
 
     def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
         """Return a value that is equal for executions that can share a plan."""
-        return (locking, *[probe.magnitude(params, env) for probe in self._probes])
+        return (locking, *[estimate.magnitude(params, env) for estimate in self._estimates])
 
     def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
         """Plan the statement for the values of one execution."""
-        return self._replan(PlanContext(info, env, params if self._probes else None, locking=locking))
+        return self._replan(PlanContext(info, env, params if self._estimates else None, locking=locking))

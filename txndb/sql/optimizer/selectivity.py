@@ -202,7 +202,7 @@ class Estimator:
         return self._cache[key][0]
 
     def _cached_selectivity(self, restriction: Restriction, other_bound: Restriction | None) -> float:
-        """Return the selectivity of a restriction or range, cached so that only one `Probe` is registered for it."""
+        """Return the selectivity of a restriction or range, cached so that it is recorded only once."""
         distribution = self.distribution(restriction.column.id)
         key = (
             id(restriction.source),

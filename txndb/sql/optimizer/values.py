@@ -1,7 +1,7 @@
 """The parameter values that a plan is optimized for. They affect only estimates: a plan is correct for any values.
 
-Every estimate that reads a parameter is recorded as a `Probe`, so that it can be recomputed for other values.
-Executions for which all probes give results of the same order of magnitude share a plan.
+Every estimate that reads a parameter is recorded as a `ParameterEstimate`, so that it can be recomputed for other
+values. Executions for which all estimates give results of the same order of magnitude share a plan.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def call(expr: Call, args: list[Datum], env: EvalContext) -> Datum:
     return expr.fn(env, *args) if expr.needs else expr.fn(*args)
 
 
-class Probe(msgspec.Struct, frozen=True):
+class ParameterEstimate(msgspec.Struct, frozen=True):
     """An estimate as a function of a statement's parameters. Multiplied by `scale`, it is a number of rows."""
 
     inputs: list[Evaluate]
@@ -98,7 +98,7 @@ class Values:
     def __init__(self, params: Sequence[Datum] | None, env: EvalContext) -> None:
         self.params = params
         self._env = env
-        self.probes: list[Probe] = []
+        self.estimates: list[ParameterEstimate] = []
 
     def estimate(
         self, exprs: Sequence[Expr], of: Callable[..., float], default: float, scale: float
@@ -107,9 +107,9 @@ class Values:
         inputs = all_evaluators(exprs)
         if inputs is None:
             return default
-        probe = Probe(inputs, of, default, scale)
+        recorded = ParameterEstimate(inputs, of, default, scale)
         if any(isinstance(node, Param) for expr in exprs for node in walk(expr)):
-            self.probes.append(probe)
+            self.estimates.append(recorded)
             if self.params is None:
                 return default
-        return probe.value(self.params or (), self._env)
+        return recorded.value(self.params or (), self._env)

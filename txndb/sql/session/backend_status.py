@@ -60,7 +60,7 @@ class BackendStatus:
 
     @property
     def tenant(self) -> Tenant:
-        return self._context.job.tenant
+        return self._context.flow.tenant
 
     def update_tenant(self, catalog: Catalog) -> None:
         """Update the session's share and limits in admission control from a new version of the catalog."""
@@ -101,7 +101,7 @@ class BackendStatus:
             wants=self._context.locks.wanted,
             progress=info.progress,
             copying=info.copying,
-            is_queued=self._context.job.queue is not None,
+            is_queued=self._context.flow.queue is not None,
             snapshots=self.shared_snapshots(),
             slots=info.slots,
             is_walsender=self.is_walsender,

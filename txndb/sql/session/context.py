@@ -11,7 +11,7 @@ from typing import Protocol, cast
 
 from txndb.datum import Datum
 from txndb.memory import MemoryKind
-from txndb.scheduler import Job
+from txndb.scheduler import Flow
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
@@ -44,8 +44,8 @@ from txndb.sql.types.zones import session_zone
 from txndb.txn.api import ReadView
 
 
-class BatchMember(PointTxn, SessionTransaction, Protocol):
-    """A batched statement as the executor sees it: a stand-in for a transaction. `batching.member.Member` implements
+class BatchedTxn(PointTxn, SessionTransaction, Protocol):
+    """A batched statement as the executor sees it: a stand-in for a transaction. `BatchedStatement` implements
     it.
     """
 
@@ -57,7 +57,7 @@ class SessionContext:
         self.services = services
         self.info = info
         self.settings = settings
-        self.job = Job(services.scheduler.background)
+        self.flow = Flow(services.scheduler.background)
         """The session's entry in the admission control scheduler. `tenants.assign_tenant` sets the role or database
         that its processor time is charged to.
         """
@@ -203,8 +203,8 @@ class SessionContext:
         exec_context.work.block = block
         return exec_context
 
-    def batch_context(self, member: BatchMember, catalog: Catalog) -> ExecContext:
-        """Return the execution context for a statement that is about to be batched. `member` stands in for its
+    def batch_context(self, statement: BatchedTxn, catalog: Catalog) -> ExecContext:
+        """Return the execution context for a statement that is about to be batched. `statement` stands in for its
         transaction.
         """
         env = self.env
@@ -218,9 +218,9 @@ class SessionContext:
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
         self.sequences.record()
-        view = cast(ReadView, member)  # A plan by key has no operator that scans.
-        exec_context = self._reused_context.reuse(view, tracking, member, NOTHING_DEFERRED)
-        exec_context.work.block = member
+        view = cast(ReadView, statement)  # A plan by key has no operator that scans.
+        exec_context = self._reused_context.reuse(view, tracking, statement, NOTHING_DEFERRED)
+        exec_context.work.block = statement
         return exec_context
 
     def join_batch(self, block: Block) -> None:

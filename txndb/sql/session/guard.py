@@ -50,8 +50,8 @@ class Guard:
         self._transactions = transactions
         self._context = transactions.context
         self._scheduler = self._context.services.scheduler
-        self._job = self._context.job
-        self._job.holds_locks = transactions.holds_locks
+        self._flow = self._context.flow
+        self._flow.holds_locks = transactions.holds_locks
         self._task: asyncio.Task[Any] | None = None
         self._interrupt_reason: TxndbError | None = None
         """The reason for interrupting the running statement."""
@@ -135,7 +135,7 @@ class Guard:
             pending_error = None
             self.began_us = self._wall_us()
         pending_error = self._termination or pending_error
-        is_behind = not self._scheduler.may_run(self._job.tenant)
+        is_behind = not self._scheduler.may_run(self._flow.tenant)
         must_wait = is_behind and not ends
         if must_wait and new is not None and pending_error is None:
             must_wait = not self._is_one_of(new, TRANSACTION_CONTROL)
@@ -158,7 +158,7 @@ class Guard:
             if is_behind and not must_wait and not self._has_started():
                 # If the BEGIN and ROLLBACK around a refusal were charged, retries would starve their tenant.
                 return await work
-            return await self._scheduler.run(self._job, work, waits=must_wait)
+            return await self._scheduler.run(self._flow, work, waits=must_wait)
         except TxndbError as failure:
             self._context.identity.redact_error(failure)
             self._explain_lock_timeout(failure)
@@ -206,7 +206,7 @@ class Guard:
 
     def _refusal(self, source: Source) -> OverloadedError | None:
         """Return the error that rejects a statement because its tenant's admission queue is full."""
-        if not (self._scheduler.is_full(self._job.tenant) and self._may_refuse(source)):
+        if not (self._scheduler.is_full(self._flow.tenant) and self._may_refuse(source)):
             return None
         self._scheduler.refused_count += 1
         return OverloadedError(
@@ -218,7 +218,7 @@ class Guard:
     def _has_started(self) -> bool:
         """Whether the session holds locks, or its transaction has run a query or DML."""
         block = self._transactions.current
-        return self._job.holds_locks() or (block is not None and block.started)
+        return self._flow.holds_locks() or (block is not None and block.started)
 
     def _may_refuse(self, source: Source) -> bool:
         """Whether a statement may be rejected under overload: only the first query or DML of a transaction may.

@@ -197,7 +197,7 @@ class Session:
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
         """Run work on a result, such as encoding it, and charge its processor time to the session's tenant."""
-        return self.services.scheduler.run(self.context.job, work, waits=False)
+        return self.services.scheduler.run(self.context.flow, work, waits=False)
 
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""

@@ -46,6 +46,6 @@ def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
         int(settings.get("txndb.cpu_limit")),
         catalog.version,
     )
-    tenant = context.job.tenant = context.services.scheduler.tenant(share)
+    tenant = context.flow.tenant = context.services.scheduler.tenant(share)
     tenant.queue_length_max = int(settings.get("txndb.max_queue_length"))
     tenant.queue_delay_us_max = int(settings.get("txndb.max_queue_delay")) * 1000

@@ -1,17 +1,17 @@
-"""Execution of a batch: autocommit statements of different sessions (its "members") that share one transaction or
+"""Execution of a batch: autocommit statements of different sessions that share one transaction or
 snapshot.
 
-The members run in rounds. Each round collects the keys that they need next and reads them with one request per range.
-The batch commits once, at the end.
+The statements run in rounds. Each round collects the keys that they need next and reads them with one request per
+range. The batch commits once, at the end.
 
-In a write batch the members take effect in the order in which they finish. A member sees the writes of members that
-have finished, and starts again if one of them changes a key that it has read.
+In a write batch the statements take effect in the order in which they finish. A statement sees the writes of statements
+that have finished, and starts again if one of them changes a key that it has read.
 
 Invariants:
-1. The members are fixed before the batch takes its timestamp or its first lock (rule B1).
+1. The statements are fixed before the batch takes its timestamp or its first lock (rule B1).
 2. No result or error is delivered before the batch has committed (rule B2).
 3. A batch never waits for a running transaction while it holds a lock, so it is never part of a deadlock (rule B3).
-4. Every member ends exactly once, or returns to a queue.
+4. Every statement ends exactly once, or returns to a queue.
 5. A batch writes each published row at most once, because the stream shows only committed versions (rule X10).
 """
 
@@ -30,7 +30,7 @@ from txndb.errors import (
     ShutdownError,
     TxndbError,
 )
-from txndb.sql.session.batching.member import Member, Values
+from txndb.sql.session.batching.statement import BatchedStatement, Values
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.services import SqlServices
@@ -52,28 +52,28 @@ class Queue(Protocol):
     busy_key: bytes
     """The contended key whose lock this queue's statements wait for. It is b"" in the ordinary queue of a range."""
 
-    def add(self, member: Member) -> None:
-        """Queue a member for a later batch."""
+    def add(self, statement: BatchedStatement) -> None:
+        """Queue a statement for a later batch."""
 
-    def add_first(self, members: list[Member]) -> None:
-        """Queue members ahead of those that are waiting."""
+    def add_first(self, statements: list[BatchedStatement]) -> None:
+        """Queue statements ahead of those that are waiting."""
 
-    def wait_for_lock(self, member: Member, key: bytes) -> None:
-        """Move a member to the queue of a key that another transaction has locked."""
+    def wait_for_lock(self, statement: BatchedStatement, key: bytes) -> None:
+        """Move a statement to the queue of a key that another transaction has locked."""
 
 
-class Batch(ABC):
+class StatementBatch(ABC):
     """The base class of read and write batches."""
 
-    def __init__(self, queue: Queue, members: list[Member], block: Block) -> None:
+    def __init__(self, queue: Queue, statements: list[BatchedStatement], block: Block) -> None:
         self._queue = queue
-        self._members = dict.fromkeys(members)
+        self._statements = dict.fromkeys(statements)
         self._block = block
         self._task = asyncio.current_task()
         self._stopping = False
         self._dissolving = False
-        for member in members:
-            member.holder = self
+        for statement in statements:
+            statement.holder = self
 
     async def run(self) -> int:
         """Run the batch, and return how many of its statements completed in it.
@@ -83,7 +83,7 @@ class Batch(ABC):
         try:
             try:
                 await self._admit()
-                if self._members:
+                if self._statements:
                     await self._execute()
                 await self._commit()
             except (Exception, asyncio.CancelledError):
@@ -104,10 +104,10 @@ class Batch(ABC):
             self._fail(error)
         else:
             self._task = None
-            for member in self._members:
-                member.on_end(member, is_final=member.error is None or not member.must_run_alone)
-            self._queue.services.statements.count_batch(len(self._members))
-            return len(self._members)
+            for statement in self._statements:
+                statement.on_end(statement, is_final=statement.error is None or not statement.must_run_alone)
+            self._queue.services.statements.count_batch(len(self._statements))
+            return len(self._statements)
         return 0
 
     async def _admit(self) -> None:
@@ -121,13 +121,13 @@ class Batch(ABC):
         catalog = block.catalog = block.base = lease.catalog
         catalog.name_types()
         last_checked = None
-        for member in list(self._members):
-            executable = member.executable
-            if member.catalog is catalog and (executable is last_checked or may_run(executable, block)):
+        for statement in list(self._statements):
+            executable = statement.executable
+            if statement.catalog is catalog and (executable is last_checked or may_run(executable, block)):
                 last_checked = executable
-                member.context.join_batch(block)
+                statement.context.join_batch(block)
             else:
-                self._send_alone(member)
+                self._send_alone(statement)
 
     @abstractmethod
     async def _execute(self) -> None:
@@ -135,28 +135,28 @@ class Batch(ABC):
 
     @abstractmethod
     async def _commit(self) -> None:
-        """End the snapshot or transaction. If this returns, the members' results and errors are final."""
+        """End the snapshot or transaction. If this returns, the statements' results and errors are final."""
 
-    def _remove(self, member: Member) -> None:
+    def _remove(self, statement: BatchedStatement) -> None:
         """Remove a statement from the batch. If it has no age (wound-wait priority), it inherits the batch's.
 
         Ages must be unique (rule K3), so the tiebreaker is derived from this attempt's id. The tiebreaker of the
-        batch's age is unsuitable, because several batches may have inherited it from the same member.
+        batch's age is unsuitable, because several batches may have inherited it from the same statement.
         """
-        del self._members[member]
-        if member.age is None and (txn := self._block.txn) is not None:
-            member.age = txn.age[0], txn.attempt_id + len(self._members).to_bytes(2)
+        del self._statements[statement]
+        if statement.age is None and (txn := self._block.txn) is not None:
+            statement.age = txn.age[0], txn.attempt_id + len(self._statements).to_bytes(2)
 
-    def _send_alone(self, member: Member) -> None:
-        self._remove(member)
-        member.on_end(member, is_final=False)
+    def _send_alone(self, statement: BatchedStatement) -> None:
+        self._remove(statement)
+        statement.on_end(statement, is_final=False)
 
     def _fail(self, error: Exception) -> None:
-        for member in self._members:
-            member.error = (
+        for statement in self._statements:
+            statement.error = (
                 type(error)(error.message, detail=error.detail) if isinstance(error, TxndbError) else error
             )
-            member.on_end(member, is_final=True)
+            statement.on_end(statement, is_final=True)
 
     def _retry(self, *, alone: bool) -> None:
         """Queue the statements of a failed batch for another batch.
@@ -164,16 +164,16 @@ class Batch(ABC):
         A statement runs in its own transaction instead if `alone` is set, if it was interrupted, or if it has failed
         too often.
         """
-        for member in list(self._members):
-            member.attempts += 1
-            if alone or member.interruption is not None or member.attempts >= ATTEMPTS_MAX:
-                self._send_alone(member)
+        for statement in list(self._statements):
+            statement.attempts += 1
+            if alone or statement.interruption is not None or statement.attempts >= ATTEMPTS_MAX:
+                self._send_alone(statement)
             else:
-                self._remove(member)
-                member.start()
-                self._queue.add(member)
+                self._remove(statement)
+                statement.start()
+                self._queue.add(statement)
 
-    def interrupt(self, member: Member) -> None:
+    def interrupt(self, statement: BatchedStatement) -> None:
         self.stop()
 
     def stop(self, *, dissolve: bool = False) -> None:
@@ -188,68 +188,70 @@ class Batch(ABC):
 
     @property
     def is_interrupted(self) -> bool:
-        return any(member.interruption is not None for member in self._members)
+        return any(statement.interruption is not None for statement in self._statements)
 
 
-class ReadBatch(Batch):
+class ReadBatch(StatementBatch):
     """Queries that read at one snapshot."""
 
-    def __init__(self, queue: Queue, members: list[Member]) -> None:
-        super().__init__(queue, members, Block(queue.services, explicit=False, read_only=True))
+    def __init__(self, queue: Queue, statements: list[BatchedStatement]) -> None:
+        super().__init__(queue, statements, Block(queue.services, explicit=False, read_only=True))
 
     async def _execute(self) -> None:
-        waiting = [member for member in self._members if member.wanted is not None]
+        waiting = [statement for statement in self._statements if statement.wanted is not None]
         while waiting:
-            keys = [key for member in waiting for key in member.wanted or ()]
+            keys = [key for statement in waiting for key in statement.wanted or ()]
             values = await self._block.view.get(keys) if keys else []
             end = 0
-            for member in waiting:
-                assert member.wanted is not None
+            for statement in waiting:
+                assert statement.wanted is not None
                 start = end
-                end += len(member.wanted)
-                member.resume(values[start:end])
-            waiting = [member for member in waiting if member.wanted is not None]
+                end += len(statement.wanted)
+                statement.resume(values[start:end])
+            waiting = [statement for statement in waiting if statement.wanted is not None]
 
     async def _commit(self) -> None:
         self._block.check_lease()
         self._block.release()
 
 
-class WriteBatch(Batch):
+class WriteBatch(StatementBatch):
     """INSERT, UPDATE and DELETE statements that commit as one transaction."""
 
-    def __init__(self, queue: Queue, members: list[Member]) -> None:
-        age = min((member.age for member in members if member.age is not None), default=None)
+    def __init__(self, queue: Queue, statements: list[BatchedStatement]) -> None:
+        age = min((statement.age for statement in statements if statement.age is not None), default=None)
         block = Block(queue.services, explicit=False, age=age)
-        super().__init__(queue, members, block)
+        super().__init__(queue, statements, block)
         assert block.txn is not None
         self._txn: Txn = block.txn
-        self._txn.waits.no_wound = members[0].no_wound
-        self._txn.is_batch = len(members) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
-        if queue.busy_key or len(members) == 1:  # Otherwise one request serves unrelated statements.
-            members[0].context.label_locks(block, members[0].source.text)
+        self._txn.waits.no_wound = statements[0].no_wound
+        self._txn.is_batch = (
+            len(statements) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
+        )
+        if queue.busy_key or len(statements) == 1:  # Otherwise one request serves unrelated statements.
+            statements[0].context.label_locks(block, statements[0].source.text)
         self._values: dict[bytes, bytes | None] = {}
         """The current value of each key that the batch has read, including the writes of its finished statements."""
         self._locks: dict[bytes, Lock] = {}
-        self._unlocked: dict[Member, Values] = {}
+        self._unlocked: dict[BatchedStatement, Values] = {}
         """The values that each statement read without locks in the last round. They are kept out of `_values`, which
         all statements share, because they may be outdated.
         """
-        self._assuming_absent: list[Member] = []
+        self._assuming_absent: list[BatchedStatement] = []
         """The INSERT statements that did not read their keys, and rely on the commit to check that the keys do not
         exist.
         """
         self._published_keys: set[bytes] = set()
         """The rows of published tables that finished statements have written."""
-        self._postponed: list[Member] = []
+        self._postponed: list[BatchedStatement] = []
         """The statements that need one of those rows too, and must wait for the next batch."""
 
     async def _execute(self) -> None:
         if key := self._queue.busy_key:
             (self._values[key],) = await self._txn.get([key], Lock.EXCLUSIVE)
             self._locks[key] = Lock.EXCLUSIVE
-        waiting = list(self._members)
-        while waiting := [member for member in waiting if self._advance(member)]:
+        waiting = list(self._statements)
+        while waiting := [statement for statement in waiting if self._advance(statement)]:
             waiting = await self._read_round(waiting)
         if self._postponed:
             self._requeue_postponed()
@@ -263,51 +265,51 @@ class WriteBatch(Batch):
 
     def _requeue_postponed(self) -> None:
         """Put the postponed statements at the head of the queue, so that newer ones cannot starve them."""
-        for member in self._postponed:
-            self._remove(member)
-            if member.reads or member.writes:
-                member.start()
+        for statement in self._postponed:
+            self._remove(statement)
+            if statement.reads or statement.writes:
+                statement.start()
         self._queue.add_first(self._postponed)
 
-    def _advance(self, member: Member) -> bool:
+    def _advance(self, statement: BatchedStatement) -> bool:
         """Run a statement with the values that the batch has read so far. Return whether it needs more keys."""
         values = self._values
         locks = self._locks
-        unlocked = self._unlocked.pop(member, None) if self._unlocked else None
-        if member.reads and self._has_stale_reads(member):
-            member.start()
-            member.context.join_batch(self._block)
+        unlocked = self._unlocked.pop(statement, None) if self._unlocked else None
+        if statement.reads and self._has_stale_reads(statement):
+            statement.start()
+            statement.context.join_batch(self._block)
         elif unlocked is not None:
-            member.resume(unlocked)
-        while (keys := member.wanted) is not None:
-            mode = member.mode
+            statement.resume(unlocked)
+        while (keys := statement.wanted) is not None:
+            mode = statement.mode
             if mode < Lock.SHARED:
                 return True
             if self._published_keys and mode is Lock.EXCLUSIVE and self._repeats_published_row(keys):
-                self._postponed.append(member)
+                self._postponed.append(statement)
                 return False
             for key in keys:
-                if locks.get(key, 0) < mode and not self._assume_absent(member, keys):
+                if locks.get(key, 0) < mode and not self._assume_absent(statement, keys):
                     return True
             key_values = list(map(values.__getitem__, keys))
-            member.reads.update(zip(keys, key_values, strict=True))
-            member.resume(key_values)
-        if member.error is None:
-            self._take_effect(member)
-        elif member.must_run_alone:
-            self._send_alone(member)
+            statement.reads.update(zip(keys, key_values, strict=True))
+            statement.resume(key_values)
+        if statement.error is None:
+            self._take_effect(statement)
+        elif statement.must_run_alone:
+            self._send_alone(statement)
         return False
 
-    def _has_stale_reads(self, member: Member) -> bool:
-        return any(self._values[key] is not value for key, value in member.reads.items())
+    def _has_stale_reads(self, statement: BatchedStatement) -> bool:
+        return any(self._values[key] is not value for key, value in statement.reads.items())
 
-    def _assume_absent(self, member: Member, keys: Sequence[bytes]) -> bool:
+    def _assume_absent(self, statement: BatchedStatement, keys: Sequence[bytes]) -> bool:
         """Try to let a plain INSERT skip reading `keys`, by assuming that they do not exist. Return whether it may.
 
         The commit checks the assumption.
         """
-        executable = member.executable
-        if not executable.only_inserts or member.mode is not Lock.EXCLUSIVE or member.attempts:
+        executable = statement.executable
+        if not executable.only_inserts or statement.mode is not Lock.EXCLUSIVE or statement.attempts:
             return False
         if executable.read_first_runs:
             executable.read_first_runs -= 1
@@ -316,33 +318,33 @@ class WriteBatch(Batch):
         if not self._values.keys().isdisjoint(unknown):
             return False
         self._txn.expect_absent(unknown)
-        self._assuming_absent.append(member)
+        self._assuming_absent.append(statement)
         for key in unknown:
             self._values[key] = None
             self._locks[key] = Lock.EXCLUSIVE
         return True
 
-    def _take_effect(self, member: Member) -> None:
+    def _take_effect(self, statement: BatchedStatement) -> None:
         txn = self._txn
-        for key, value in member.writes.items():
+        for key, value in statement.writes.items():
             if value is None:
                 txn.delete(key)
             else:
                 txn.put(key, value)
-        self._values.update(member.writes)
-        if prefix := member.executable.published_prefix:
-            self._published_keys.update(key for key in member.writes if key.startswith(prefix))
-        for counts in member.row_counts:
+        self._values.update(statement.writes)
+        if prefix := statement.executable.published_prefix:
+            self._published_keys.update(key for key in statement.writes if key.startswith(prefix))
+        for counts in statement.row_counts:
             self._block.count_rows(*counts)
 
-    async def _read_round(self, waiting: list[Member]) -> list[Member]:
+    async def _read_round(self, waiting: list[BatchedStatement]) -> list[BatchedStatement]:
         """Read the keys that the statements are waiting for, and return the statements that remain in the batch."""
         locks = self._locks
         values = self._values
         wanted: dict[Lock, dict[bytes, None]] = {}
-        for member in waiting:
-            assert member.wanted is not None
-            wanted.setdefault(member.mode, {}).update(dict.fromkeys(member.wanted))
+        for statement in waiting:
+            assert statement.wanted is not None
+            wanted.setdefault(statement.mode, {}).update(dict.fromkeys(statement.wanted))
         busy: set[bytes] = set()
         for mode in (Lock.EXCLUSIVE, Lock.SHARED):
             if mode in wanted and (keys := [key for key in wanted[mode] if locks.get(key, 0) < mode]):
@@ -352,35 +354,37 @@ class WriteBatch(Batch):
                     locks[key] = mode
                 if len(locked_values) < len(keys):
                     busy.update(key for key in keys if key not in locked_values)
-        if Lock.KEY_SHARE in wanted:  # No member removes a referenced key (`by_key`), so stored parents stay.
+        if (
+            Lock.KEY_SHARE in wanted
+        ):  # No statement removes a referenced key (`by_key`), so stored parents stay.
             parents = await self._txn.lock_parents(list(wanted[Lock.KEY_SHARE]))
-            for member in waiting:
-                if member.mode is Lock.KEY_SHARE:
-                    self._unlocked[member] = [key for key in member.wanted or () if key in parents]
+            for statement in waiting:
+                if statement.mode is Lock.KEY_SHARE:
+                    self._unlocked[statement] = [key for key in statement.wanted or () if key in parents]
         if Lock.NONE in wanted:
             await self._read_unlocked(
-                list(wanted[Lock.NONE]), [member for member in waiting if not member.mode]
+                list(wanted[Lock.NONE]), [statement for statement in waiting if not statement.mode]
             )
-        return [member for member in waiting if self._may_stay(member, busy)] if busy else waiting
+        return [statement for statement in waiting if self._may_stay(statement, busy)] if busy else waiting
 
-    async def _read_unlocked(self, keys: list[bytes], members: list[Member]) -> None:
+    async def _read_unlocked(self, keys: list[bytes], statements: list[BatchedStatement]) -> None:
         view = self._txn.unlocked_view(at_once=True)
         values = dict(zip(keys, await view.get(keys), strict=True))
-        for member in members:
-            self._unlocked[member] = [values[key] for key in member.wanted or ()]
+        for statement in statements:
+            self._unlocked[statement] = [values[key] for key in statement.wanted or ()]
 
-    def _may_stay(self, member: Member, busy: set[bytes]) -> bool:
-        """Return whether a member stays in the batch. It is removed if another transaction holds one of its keys."""
-        if member.mode is Lock.KEY_SHARE:
+    def _may_stay(self, statement: BatchedStatement, busy: set[bytes]) -> bool:
+        """Return whether a statement stays in the batch. It is removed if another transaction holds one of its keys."""
+        if statement.mode is Lock.KEY_SHARE:
             return True
-        for key in member.wanted or ():
-            if key in busy and self._locks.get(key, 0) < member.mode:
-                if self._queue.busy_key or member.mode is not Lock.EXCLUSIVE:
-                    self._send_alone(member)
+        for key in statement.wanted or ():
+            if key in busy and self._locks.get(key, 0) < statement.mode:
+                if self._queue.busy_key or statement.mode is not Lock.EXCLUSIVE:
+                    self._send_alone(statement)
                 else:
-                    self._remove(member)
-                    member.start()
-                    self._queue.wait_for_lock(member, key)
+                    self._remove(statement)
+                    statement.start()
+                    self._queue.wait_for_lock(statement, key)
                 return False
         return True
 
@@ -390,8 +394,10 @@ class WriteBatch(Batch):
             with self._txn.nowait_scope():
                 await self._block.commit()
         except KeyExistsError:
-            for member in self._assuming_absent:
-                member.executable.read_first_runs = READ_FIRST_RUNS
+            for statement in self._assuming_absent:
+                statement.executable.read_first_runs = READ_FIRST_RUNS
             raise
         # The block has counted the wait once, but every statement of the batch has waited.
-        self._queue.services.statements.commit_wait_us += self._txn.commit_wait_us * (len(self._members) - 1)
+        self._queue.services.statements.commit_wait_us += self._txn.commit_wait_us * (
+            len(self._statements) - 1
+        )

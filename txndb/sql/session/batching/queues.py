@@ -14,13 +14,13 @@ import asyncio
 from collections.abc import Hashable
 from typing import Final
 
-from txndb.scheduler import Job, Tenant
+from txndb.scheduler import Flow, Tenant
 from txndb.sql.session.batching.batch import ReadBatch, WriteBatch
-from txndb.sql.session.batching.member import Member
+from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.services import SqlServices
 
-MEMBERS_MAX: Final = 128
-SHARED_MEMBERS_MAX: Final = 16
+STATEMENTS_MAX: Final = 128
+SHARED_STATEMENTS_MAX: Final = 16
 """The maximum batch size while several tenants are active. It is smaller because other tenants cannot run while a batch
 computes.
 """
@@ -42,20 +42,20 @@ class BatchQueues(dict[Hashable, "BatchQueue"]):
     """The queues of one node that are in use, by name."""
 
 
-def enqueue(services: SqlServices, queues: BatchQueues, member: Member) -> None:
-    """Queue a statement for batching, after `Member.start` has run it up to its first read. The first key that it needs
-    selects the queue.
+def enqueue(services: SqlServices, queues: BatchQueues, statement: BatchedStatement) -> None:
+    """Queue a statement for batching, after `BatchedStatement.start` has run it up to its first read. The first key
+    that it needs selects the queue.
     """
-    key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
-    tenant = member.context.job.tenant
-    writes = not member.executable.read_only
+    key = statement.wanted[0] if statement.wanted else next(iter(statement.writes), b"")
+    tenant = statement.context.flow.tenant
+    writes = not statement.executable.read_only
     if not writes:
         name: Hashable = tenant, services.kv.range_id_of(key)
     else:
-        name = tenant, key, member.no_wound
-        if name not in queues or member.context.timeouts.lock_us:
-            name = tenant, services.kv.range_id_of(key), member.no_wound
-    (queues.get(name) or BatchQueue(tenant, services, name, writes=writes)).add(member)
+        name = tenant, key, statement.no_wound
+        if name not in queues or statement.context.timeouts.lock_us:
+            name = tenant, services.kv.range_id_of(key), statement.no_wound
+    (queues.get(name) or BatchQueue(tenant, services, name, writes=writes)).add(statement)
 
 
 class BatchQueue:
@@ -71,45 +71,45 @@ class BatchQueue:
         self._name = name
         self._writes = writes
         self._loop = asyncio.get_running_loop()
-        self._waiting: list[Member] = []
+        self._waiting: list[BatchedStatement] = []
         self._is_busy = False
         """Whether new statements must wait: a batch is about to start, or is running and has not yet been
         found slow.
         """
-        self._expected_members = 0
-        """The number of members that the next batch waits for, until `_gather_timer` fires."""
+        self._expected_statements = 0
+        """The number of statements that the next batch waits for, until `_gather_timer` fires."""
         self._gather_timer: asyncio.TimerHandle | None = None
 
-    def add(self, member: Member) -> None:
+    def add(self, statement: BatchedStatement) -> None:
         queue = self._queues.setdefault(self._name, self)
-        member.holder = queue
-        queue._waiting.append(member)
-        if not queue._is_busy and len(queue._waiting) >= queue._expected_members:
+        statement.holder = queue
+        queue._waiting.append(statement)
+        if not queue._is_busy and len(queue._waiting) >= queue._expected_statements:
             queue._start_next()
 
-    def add_first(self, members: list[Member]) -> None:
+    def add_first(self, statements: list[BatchedStatement]) -> None:
         queue = self._queues.setdefault(self._name, self)
-        later_members = queue._waiting
+        later_statements = queue._waiting
         queue._waiting = []
-        for member in (*members, *later_members):
-            queue.add(member)
+        for statement in (*statements, *later_statements):
+            queue.add(statement)
 
-    def wait_for_lock(self, member: Member, key: bytes) -> None:
-        if member.interruption is not None or member.context.timeouts.lock_us:
-            member.on_end(member, is_final=False)
+    def wait_for_lock(self, statement: BatchedStatement, key: bytes) -> None:
+        if statement.interruption is not None or statement.context.timeouts.lock_us:
+            statement.on_end(statement, is_final=False)
         else:
-            name = self._tenant, key, member.no_wound
-            BatchQueue(self._tenant, self.services, name, writes=True, busy_key=key).add(member)
+            name = self._tenant, key, statement.no_wound
+            BatchQueue(self._tenant, self.services, name, writes=True, busy_key=key).add(statement)
 
-    def interrupt(self, member: Member) -> None:
-        self._waiting.remove(member)
-        member.on_end(member, is_final=False)
+    def interrupt(self, statement: BatchedStatement) -> None:
+        self._waiting.remove(statement)
+        statement.on_end(statement, is_final=False)
 
     def _start_next(self) -> None:
         if self._gather_timer is not None:
             self._gather_timer.cancel()
         self._gather_timer = None
-        self._expected_members = 0
+        self._expected_statements = 0
         self._is_busy = bool(self._waiting)
         if self._is_busy:
             self.services.host.spawn(self._run_batch(), "batch")
@@ -125,13 +125,13 @@ class BatchQueue:
 
     async def _run_batch(self) -> None:
         scheduler = self.services.scheduler
-        size = SHARED_MEMBERS_MAX if scheduler.is_shared and not self.busy_key else MEMBERS_MAX
-        members = self._waiting[:size]
+        size = SHARED_STATEMENTS_MAX if scheduler.is_shared and not self.busy_key else STATEMENTS_MAX
+        statements = self._waiting[:size]
         self._waiting = self._waiting[size:]
-        if not members:
+        if not statements:
             self._start_next()
             return
-        batch = WriteBatch(self, members) if self._writes else ReadBatch(self, members)
+        batch = WriteBatch(self, statements) if self._writes else ReadBatch(self, statements)
         blocks_queue = True
         overdue_at = self._loop.time() + PATIENCE_S
         timer: asyncio.TimerHandle
@@ -148,7 +148,7 @@ class BatchQueue:
 
         timer = self._loop.call_later(self._blocking_time_s(), check)
         try:
-            answered = await scheduler.run(Job(self._tenant, lambda: True), batch.run(), waits=False)
+            answered = await scheduler.run(Flow(self._tenant, lambda: True), batch.run(), waits=False)
         finally:
             timer.cancel()
             # The closure refers to itself, and collecting such cycles would pause a busy node every second.
@@ -158,7 +158,7 @@ class BatchQueue:
         expected = min(answered + len(self._waiting), size)
         if self._writes and expected > max(1, len(self._waiting)):
             self._is_busy = False
-            self._expected_members = expected
+            self._expected_statements = expected
             self._gather_timer = self._loop.call_later(GATHER_S, self._start_next)
         else:
             self._start_next()

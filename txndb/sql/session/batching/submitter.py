@@ -13,8 +13,8 @@ from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError, drop_tr
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import Outcome, Result, command_tag
-from txndb.sql.session.batching.member import Member
 from txndb.sql.session.batching.queues import BatchQueues, enqueue
+from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner, columns_of
 from txndb.sql.session.planning.source import Source
@@ -34,11 +34,11 @@ class Submitter:
         self._context = transactions.context
         self._services = self._context.services
         self._queues = self._services.shared(BatchQueues)
-        self._member: Member | None = None
+        self._statement: BatchedStatement | None = None
         self._accepted: tuple[Catalog, Executable, Source]
         self._on_done: Callable[[Outcome], None]
         self._ended: asyncio.Future[None] | None = None
-        self.unbatched: Member | None = None
+        self.unbatched: BatchedStatement | None = None
         """The statement that a batch has handed back unfinished. It is kept here until `run_alone` runs it."""
 
     def accepts(self, source: Source) -> bool:
@@ -76,76 +76,76 @@ class Submitter:
         turns out that it cannot be batched.
         """
         scheduler = self._services.scheduler
-        job = self._context.job
-        may_run = scheduler.may_run(job.tenant)
-        if not may_run and scheduler.is_full(job.tenant):
+        flow = self._context.flow
+        may_run = scheduler.may_run(flow.tenant)
+        if not may_run and scheduler.is_full(flow.tenant):
             return False  # the guard refuses it
         self._guard.begin_batched(self._interrupt)
         self._on_done = on_done
-        member = self._member = Member(self._context, *self._accepted, params, self._on_end)
+        statement = self._statement = BatchedStatement(self._context, *self._accepted, params, self._on_end)
         if not may_run:
-            scheduler.enqueue(job, self._start_in_turn)
+            scheduler.enqueue(flow, self._start_in_turn)
             return True
         began_us = scheduler.now_us()
-        is_started = self._start(member)
-        scheduler.charge(job.tenant, began_us)
+        is_started = self._start(statement)
+        scheduler.charge(flow.tenant, began_us)
         return is_started
 
-    def _start(self, member: Member) -> bool:
-        member.start()
-        if member.error is not None:  # It will raise the error again when it runs alone.
-            self._leave(member)
+    def _start(self, statement: BatchedStatement) -> bool:
+        statement.start()
+        if statement.error is not None:  # It will raise the error again when it runs alone.
+            self._leave(statement)
             return False
-        enqueue(self._services, self._queues, member)
+        enqueue(self._services, self._queues, statement)
         return True
 
     def _start_in_turn(self) -> None:
-        assert self._member is not None
-        if not self._start(self._member):
+        assert self._statement is not None
+        if not self._start(self._statement):
             self._on_done(None)
 
     def _interrupt(self, error: TxndbError) -> None:
-        member = self._member
-        if member is None or member.interruption is not None:
+        statement = self._statement
+        if statement is None or statement.interruption is not None:
             return
-        if member.holder is not None:
-            member.interruption = error
-            member.holder.interrupt(member)
-        elif self._context.job.queue is not None:
-            self._context.job.withdraw()
-            member.interruption = error
-            self._on_end(member, is_final=False)
+        if statement.holder is not None:
+            statement.interruption = error
+            statement.holder.interrupt(statement)
+        elif self._context.flow.queue is not None:
+            self._context.flow.withdraw()
+            statement.interruption = error
+            self._on_end(statement, is_final=False)
 
-    def _leave(self, member: Member) -> None:
-        member.undo()
-        drop_tracebacks(member.error)
-        self._member = None
-        self.unbatched = member
+    def _leave(self, statement: BatchedStatement) -> None:
+        statement.undo()
+        drop_tracebacks(statement.error)
+        self._statement = None
+        self.unbatched = statement
         self._guard.end_batched()
 
-    def _on_end(self, member: Member, is_final: bool) -> None:
-        member.holder = None
+    def _on_end(self, statement: BatchedStatement, is_final: bool) -> None:
+        statement.holder = None
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)
-        error = member.error if is_final else member.interruption
+        error = statement.error if is_final else statement.interruption
         if not is_final and (error is None or isinstance(error, SessionTimeoutError)):
-            self._leave(member)  # the guard refuses it, if the session is ending
+            self._leave(statement)  # the guard refuses it, if the session is ending
             self._on_done(None)
             return
-        if member.wanted is not None:
-            member.undo()
+        if statement.wanted is not None:
+            statement.undo()
         context = self._context
-        source = member.source
-        executable = member.executable
-        self._member = None
+        source = statement.source
+        executable = statement.executable
+        self._statement = None
         self._guard.end_batched()
         context.sequences.stop_recording()
         spent_us = self._guard.ended_us - self._guard.began_us
         counts = self._services.statements.transactions[context.info.database_id]
         if error is None:
-            assert member.result is not None
+            assert statement.result is not None
             counts.commits += 1
-            count, rows = member.result
+            count, rows = statement.result
             context.end_statement(source.text, executable.plan, spent_us, failed=False).rows += count
             self._on_done(
                 Result(
@@ -165,10 +165,10 @@ class Submitter:
 
         The statement keeps its start time, its wound-wait priority and the sequence values that it has drawn.
         """
-        member = self.unbatched
+        statement = self.unbatched
         self.unbatched = None
-        assert member is not None
-        self._transactions.inherited_age = member.age
+        assert statement is not None
+        self._transactions.inherited_age = statement.age
         try:
             return await self._guard.run(work, self._guard.batched_since_s, is_continuation=True)
         finally:
@@ -202,7 +202,7 @@ class Submitter:
         If its commit was already sent, this waits until the outcome is known (rule M7).
         """
         self._interrupt(ShutdownError("terminating connection due to administrator command"))
-        if self._member is not None:
+        if self._statement is not None:
             self._ended = asyncio.get_running_loop().create_future()
             await self._ended
         self.forget()

@@ -1,8 +1,8 @@
-"""One statement in a batch of autocommit statements, called a member of the batch.
+"""One statement in a batch of autocommit statements.
 
-The statement runs on the ordinary executor, for which the `Member` object stands in as the transaction. It has no
-asyncio task: its coroutine runs until it needs to read keys, and the batch resumes it with their values. Its writes
-stay in its own buffer until it has succeeded, so a member that fails writes nothing (rule B3).
+The statement runs on the ordinary executor, for which the `BatchedStatement` object stands in as the transaction. It
+has no asyncio task: its coroutine runs until it needs to read keys, and the batch resumes it with their values. Its
+writes stay in its own buffer until it has succeeded, so a statement that fails writes nothing (rule B3).
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ Values = list[bytes | None]
 P = ParamSpec("P")
 
 
-def _awaitable(method: Callable[P, Generator[Member, Values, Values]]) -> Callable[P, Awaitable[Values]]:
+def _awaitable(
+    method: Callable[P, Generator[BatchedStatement, Values, Values]],
+) -> Callable[P, Awaitable[Values]]:
     """Make a generator method awaitable. This wraps `types.coroutine`, because mypy does not match a method with a
     protocol if that decorator is used directly.
     """
@@ -50,22 +52,22 @@ class MustRunAloneError(Exception):
 
 
 class Holder(Protocol):
-    """The queue or the batch that a member is in."""
+    """The queue or the batch that a statement is in."""
 
-    def interrupt(self, member: Member) -> None:
-        """Stop a statement that was canceled or timed out (see `Member.interruption`), unless its commit was already
-        sent.
+    def interrupt(self, statement: BatchedStatement) -> None:
+        """Stop a statement that was canceled or timed out (see `BatchedStatement.interruption`), unless its commit was
+        already sent.
         """
 
 
 class EndCallback(Protocol):
     """The callback that tells a session, once, that its statement has finished in a batch or must run unbatched."""
 
-    def __call__(self, member: Member, is_final: bool) -> None:
-        """`is_final` means that the member's result or error goes to the client. Otherwise it must run alone."""
+    def __call__(self, statement: BatchedStatement, is_final: bool) -> None:
+        """`is_final` means that the statement's result or error goes to the client. Otherwise it must run alone."""
 
 
-class Member:
+class BatchedStatement:
     """A statement in a batch, with the state of its current execution.
 
     `wanted` holds the keys that it is waiting to read. Once that is None, the statement has a `result` or an `error`.
@@ -146,7 +148,7 @@ class Member:
             exec_context.params = executable.parameters(
                 self.source.values(executable, self._params, context.env)
             )
-        except Exception as error:  # noqa: BLE001 - it concerns this member only
+        except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.wanted = None
             self.error = error
             return
@@ -164,7 +166,7 @@ class Member:
                 self._coroutine.throw(MustRunAloneError())
         except StopIteration as end:
             self.result = end.value
-        except Exception as error:  # noqa: BLE001 - it concerns this member only
+        except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.error = error
         finally:
             if token is not None:
@@ -189,7 +191,9 @@ class Member:
     # --- the transaction that the executor sees
 
     @_awaitable
-    def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Generator[Member, Values, Values]:
+    def get(
+        self, keys: Sequence[bytes], lock: Lock = Lock.SHARED
+    ) -> Generator[BatchedStatement, Values, Values]:
         """Suspend the statement until the batch has read `keys`, and return their values with its own
         writes applied.
         """
@@ -224,7 +228,7 @@ class Member:
         return set(filter(None, await self._wait_for_parents(keys)))
 
     @_awaitable
-    def _wait_for_parents(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
+    def _wait_for_parents(self, keys: Sequence[bytes]) -> Generator[BatchedStatement, Values, Values]:
         self.wanted = keys
         self.mode = Lock.KEY_SHARE
         return (yield self)
@@ -280,13 +284,13 @@ class _UnlockedView:
 
     timestamp = None
 
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, statement: BatchedStatement) -> None:
+        self._statement = statement
 
     @_awaitable
-    def get(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
-        member = self._member
-        member.wanted = keys
-        member.mode = Lock.NONE
-        values = yield member
-        return list(map(member.writes.get, keys, values))
+    def get(self, keys: Sequence[bytes]) -> Generator[BatchedStatement, Values, Values]:
+        statement = self._statement
+        statement.wanted = keys
+        statement.mode = Lock.NONE
+        values = yield statement
+        return list(map(statement.writes.get, keys, values))
