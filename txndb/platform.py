@@ -385,6 +385,19 @@ def after_fork_in_child(callback: Callable[[], None]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def around_fork(
+    *, before: Callable[[], None], after_in_parent: Callable[[], None], after_in_child: Callable[[], None]
+) -> None:
+    """Register functions to call before and after every fork. Windows cannot fork."""
+    if not WINDOWS:
+        os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
+
+
+def never_free(value: object) -> None:
+    """Keep an object's destructor from running, even when the interpreter shuts down."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
+
+
 def skip_native_exit_handlers() -> None:
     """Make this process exit without the C handlers registered so far. Python's own shutdown still runs.
 

@@ -20,7 +20,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import ctypes
 import logging
 import socket
 import threading
@@ -147,7 +146,7 @@ class Embedded:
             embedded = cls._running.pop()
             atexit.unregister(embedded.close)
             # The node must never be freed, not even at exit, because RocksDB would write to the parent's files.
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(embedded))
+            platform.never_free(embedded)
             if embedded._data is not None:
                 embedded._data.close_descriptor()
 

@@ -19,7 +19,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from txndb import platform
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
@@ -30,6 +29,7 @@ from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import FileScratch
+from txndb.server.duck_worker import LIBRARIES, DuckWorker
 from txndb.server.logs import one_line
 from txndb.server.outgoing import TcpSocket
 from txndb.server.resources import plan_memory
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
 
 EXIT_FATAL: Final = 3
-WORKER_NICENESS: Final = 5
 LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
 """The most recent lines of this process's log."""
 log_prefix = ""
@@ -151,18 +150,21 @@ class RealEnvironment:
         return FileScratch(None if self._data is None else str(self._data.path), self._scratch_io)
 
     def open_worker(self, name: str) -> IoExecutor:
-        worker = ThreadIo(name)
+        worker = DuckWorker(name)
         self._workers += (worker,)
-        worker.run(lambda: platform.lower_thread_priority(WORKER_NICENESS))
         return worker
 
     def open_duckdb(self, memory_bytes: int, spill_bytes: int) -> DuckDatabase:
-        from txndb.storage.duck import DuckDatabase
+        LIBRARIES.check_usable()
+        from txndb.storage.duck import DEFAULT_CONNECTION, DuckDatabase
 
+        LIBRARIES.default_connection = DEFAULT_CONNECTION
         directory = Path(tempfile.gettempdir(), f"txndb-{secrets.token_hex(8)}")
         if self._data is not None:
             directory = self._data.columnar_path
-        return DuckDatabase(directory, memory_bytes, spill_bytes, in_memory=self._data is None)
+        database = DuckDatabase(directory, memory_bytes, spill_bytes, in_memory=self._data is None)
+        LIBRARIES.are_loaded = True
+        return database
 
     async def open_location(self, address: str, limits: NodeLimits) -> Location:
         return await asyncio.to_thread(open_location, address, limits)

@@ -36,6 +36,8 @@ OPTIMIZER_PASSES: Final = frozenset(
 """The allowed optimizer passes. Each speeds up queries, as `docs/performance.md` shows, and is tested by
 `tests/fuzz/test_duckdb_passes.py`.
 """
+DEFAULT_CONNECTION: Final = duckdb.default_connection()
+"""The connection that DuckDB opens when it is imported. It is not used here, but it has threads."""
 Statement = tuple[str, Mapping[str, Any]]
 
 
