@@ -96,10 +96,13 @@ class AsyncioWaiter:
         try:
             return await asyncio.shield(asyncio.wrap_future(made))
         except asyncio.CancelledError:
-            threads.submit(lambda: discard(made.result()))
+            threads.submit(lambda abandoned: discard(abandoned.result()), made)
             raise
         finally:
             threads.shutdown(wait=False)
+            del (
+                made
+            )  # Its exception refers to this frame, and the cycle would keep a dropped connection open.
 
     def close(self, sock: socket.socket) -> None:
         if sock in self._waits:

@@ -114,29 +114,34 @@ class TcpDialer:
         """Log in to the first host that answers. If none does, raise the most informative error."""
         hosts = self._target.hosts
         failure: Error | None = None
-        for offset in range(len(hosts)):
-            index = (self._first + self._opened + offset) % len(hosts)
-            try:
-                wire = await self._open_host(index, settings, waiter)
-            except OSError as error:
-                host, port = hosts[index]
-                failure = more_telling(
-                    failure,
-                    lost(
-                        f"cannot connect to {host}:{port}: {reason_of(error)}",
-                        SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
-                    ),
-                )
-            except OperationalError as error:
-                if error.sqlstate not in _REFUSALS_PASSED and not error.sqlstate.startswith("08"):
-                    raise
-                failure = more_telling(failure, error)
-            else:
-                self._first = index
-                self._opened = True
-                return wire
-        assert failure is not None
-        raise failure
+        try:
+            for offset in range(len(hosts)):
+                index = (self._first + self._opened + offset) % len(hosts)
+                try:
+                    wire = await self._open_host(index, settings, waiter)
+                except OSError as error:
+                    host, port = hosts[index]
+                    failure = more_telling(
+                        failure,
+                        lost(
+                            f"cannot connect to {host}:{port}: {reason_of(error)}",
+                            SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
+                        ),
+                    )
+                except OperationalError as error:
+                    if error.sqlstate not in _REFUSALS_PASSED and not error.sqlstate.startswith("08"):
+                        raise
+                    failure = more_telling(failure, error)
+                else:
+                    self._first = index
+                    self._opened = True
+                    return wire
+            assert failure is not None
+            raise failure
+        finally:
+            del (
+                failure
+            )  # Its traceback refers to this frame, and the cycle would keep a dropped connection open.
 
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
         """Log in to one host. With sslmode `allow` or `prefer`, retry with TLS switched on or off if the first try

@@ -6,6 +6,7 @@ infinity, raises DataError when it is fetched.
 
 from __future__ import annotations
 
+import copy
 import datetime
 import ipaddress
 import json
@@ -232,10 +233,11 @@ class Loaders:
         """Record that the catalog lookup of these types failed. Fetching their values raises an error until a lookup
         succeeds.
         """
+        cause = copy.copy(error)  # The original's traceback would keep a dropped connection open.
 
         def refuse(raw: bytes) -> None:
             raise InterfaceError(
-                f"the statement ran, but the type of a column is unknown: {error}"
-            ) from error
+                f"the statement ran, but the type of a column is unknown: {cause}"
+            ) from cause
 
         self._failed |= dict.fromkeys(oids, refuse)

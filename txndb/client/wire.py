@@ -188,8 +188,8 @@ class Wire:
         try:
             await self._send_and_read(self._sock, data)
         except OSError as error:
-            fatal = self._close_and_read_error()
-            raise fatal or lost(f"the connection was lost: {reason_of(error)}") from error
+            message = f"the connection was lost: {reason_of(error)}"
+            raise self._close_and_read_error() or lost(message) from error
         except BaseException:  # A message may be half sent.
             self._drop()
             raise
@@ -316,15 +316,15 @@ class Wire:
         """
         self.must_be_free()
         answers: list[RawResult] = []
-        error: Error | None = None
+        error_fields: dict[str, str] | None = None
         for left in range(ready, 0, -1):
             reader = _ResultReader(self)
             await self._exchange(data, reader, left)
             data = b""
             answers += reader.answers
-            error = error or reader.error
-        if error is not None:
-            raise error
+            error_fields = error_fields or reader.error_fields
+        if error_fields is not None:
+            raise from_fields(error_fields)
         return answers
 
     async def _exchange(self, data: bytes, reader: _ResultReader, ready: int = 1) -> None:
@@ -386,9 +386,9 @@ class Wire:
         self.must_be_free()
         reader = _ResultReader(self, stop_at_copy=True)
         await self._exchange(data, reader)
-        if reader.error is None and (not reader.answers or reader.answers[-1].copy != "G"):
+        if reader.error_fields is None and (not reader.answers or reader.answers[-1].copy != "G"):
             raise InterfaceError("the statement is not COPY … FROM STDIN")
-        if reader.error is None:
+        if reader.error_fields is None:
             try:
                 while (chunk := await next_chunk()) is not None:
                     await self._send(frontend.copy_data(chunk))
@@ -397,8 +397,8 @@ class Wire:
                 raise
             reader = _ResultReader(self)
             await self._exchange(frontend.COPY_DONE, reader)
-        if reader.error is not None:
-            raise reader.error
+        if reader.error_fields is not None:
+            raise from_fields(reader.error_fields)
         return reader.answers[-1]
 
     async def _fail_copy(self, *, cancel: bool) -> None:
@@ -440,8 +440,8 @@ class Wire:
                 break
             await reader.refuse_copy()
         self._copying = None
-        if reader.error is not None:
-            raise reader.error
+        if reader.error_fields is not None:
+            raise from_fields(reader.error_fields)
         return None
 
 
@@ -458,7 +458,10 @@ class _ResultReader:
         self._data_wanted = False
         self._answer = RawResult()
         self.answers: list[RawResult] = []
-        self.error: Error | None = None
+        self.error_fields: dict[str, str] | None = None
+        """The fields of the first ErrorResponse. The exception is not kept, because it would form a reference cycle
+        with its traceback, and a dropped connection would then hold its locks until the next garbage collection.
+        """
 
     async def run(self) -> None:
         """Read until the server waits for input."""
@@ -496,11 +499,11 @@ class _ResultReader:
             self._wire.status = message.status
             return True
         elif type(message) is backend.ErrorResponse:
-            self.error = self.error or from_fields(message.fields)
+            self.error_fields = self.error_fields or message.fields
             self._answer = RawResult()
             if message.fields.get("S") == "FATAL":
                 self._wire._drop()
-                raise self.error
+                raise from_fields(self.error_fields)
         elif type(message) is backend.CopyResponse:
             return self._copy(message)
         elif (
