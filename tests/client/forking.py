@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+import threading
 
 import pytest
 
@@ -52,5 +53,36 @@ def main():
     print(add_row("parent"))
 
 
+def explain_aggregate(conn):
+    conn.execute("CREATE TABLE t AS SELECT 1 AS a; SET txndb.columnar = on")
+    return str(conn.execute("EXPLAIN ANALYZE SELECT sum(a) FROM t").fetchall())
+
+
+def expect_plan(text):
+    with txndb.connect(autocommit=True) as conn:
+        plan = explain_aggregate(conn)
+        assert text in plan, plan
+
+
+def fork_around_duckdb():
+    is_importing = threading.Event()
+
+    def on_audit(event, arguments):
+        if event == "import" and arguments[0].startswith("pyarrow."):
+            is_importing.set()
+
+    sys.addaudithook(on_audit)
+    with txndb.connect(autocommit=True) as conn:
+        query = threading.Thread(target=explain_aggregate, args=(conn,))
+        query.start()
+        assert is_importing.wait(60)
+        in_child(lambda: expect_plan("forked while its parent used DuckDB"))
+        query.join()
+    in_child(lambda: expect_plan("Custom Scan (Columnar)"))
+
+
 if __name__ == "__main__":
-    main()
+    if sys.argv[1:] == ["duckdb"]:
+        fork_around_duckdb()
+    else:
+        main()

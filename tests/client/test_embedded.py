@@ -2,8 +2,11 @@
 
 import errno
 import gc
+import os
 import subprocess
 import sys
+import weakref
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,11 +16,51 @@ from txndb.client.target import parse_target
 from txndb.server.disk.datadir import DataDir
 
 
+@pytest.fixture(scope="module")
+def embedded():
+    with txndb.connect() as conn:
+        yield conn
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.stdout, result.stderr) == ("4\n", "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
+def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
+    pytest.importorskip("duckdb")
+    program = Path(__file__).with_name("forking.py")
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", program, "duckdb"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [
+        lambda conn: conn.execute("SELECT nosuch"),
+        lambda conn: conn.execute("SELECT 1 / %s", (0,)),
+        lambda conn: conn.cursor().executemany("SELECT 1 / %s", [(0,)]),
+        lambda conn: conn.copy_in("COPY nosuch FROM STDIN", []),
+        lambda conn: list(conn.copy_out("COPY nosuch TO STDOUT")),
+        lambda conn: conn.execute("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)"),
+    ],
+    ids=["query", "parameters", "executemany", "copy_in", "copy_out", "fatal"],
+)
+def test_connection_that_is_dropped_after_an_error_is_freed_without_a_garbage_collection(embedded, fail):
+    conn = embedded.clone()
+    reference = weakref.ref(conn)
+    gc.disable()
+    try:
+        with suppress(txndb.Error):
+            fail(conn)
+        del conn
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("is_in_cycle", [False, True])
@@ -76,6 +119,20 @@ def test_libpq_connection_string_is_parsed_like_the_equivalent_url():
         ("root:sesame@db:7432/shop", "address of a server"),
         ("db:7432/shop?password=sesame", "address of a server"),
         ("search_path=shop host=db password='sesame", "expected keyword=value"),
+        ("Server=db;Database=d;User Id=u;Password=sesame", "semicolons"),
+        ("User ID=u;Password=sesame;Host=a", "semicolons"),
+        ("host=a;port=1;password=sesame", "not separated"),
+        ("host=a port= password=sesame", "value of port is missing"),
+        ("u:sesame@localhost/d", "txndb://...@localhost/d"),
+        ("u:open@sesame@localhost:5432/d", "address of a server"),
+        ("u:open/sesame@localhost:5432/d", "address of a server"),
+        ("db:7432/shop?password=open@sesame", "address of a server"),
+        ("a,b:7432", "address of a server"),
+        ("postgresql:/u:sesame@a/d", "invalid connection target"),
+        (Path("postgresql://u:sesame@a/d"), "invalid connection target"),
+        ("jdbc:sqlserver://a;password=sesame", "invalid connection target"),
+        ("postgresql://u:sesame/open@a/d", "percent-encoded"),
+        ("", ":memory:"),
         ("postgresql+psycopg://root:sesame@db/shop", "invalid connection target"),
     ],
 )
@@ -85,12 +142,50 @@ def test_mistyped_server_address_is_rejected_instead_of_opened_as_a_data_directo
     assert "sesame" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    "name", ["a,b", "me@example.com/db", "year=2024;month=1", "./a:b@c", "a:b/c@d/e", "postgres", b"bytes"]
+)
+def test_ordinary_file_name_is_a_data_directory(name):
+    assert parse_target(name).path == os.path.realpath(os.fsdecode(name))
+
+
+def test_memory_name_given_as_a_path_or_as_bytes_is_in_memory():
+    assert parse_target(Path(":memory:")) == parse_target(b":memory:") == parse_target(None)
+
+
+@pytest.mark.parametrize(
+    ("url", "keywords"),
+    [
+        ("u:sec?ret@a/d", "user=u password=sec?ret dbname=d"),
+        ("u:se?c=ret@a?application_name=x@y", "user=u password=se?c=ret application_name=x@y"),
+        ("a:5432?user=me@example.com", "user=me@example.com"),
+        ("a?timezone=Etc/GMT+5", "timezone=Etc/GMT+5"),
+        ("a?options=-c%20timezone=UTC+5", "options='-c timezone=UTC+5'"),
+        ("a?options=-c+x%3Dy&password=a%2Bb+c", "options='-c x=y' password='a+b c'"),
+    ],
+)
+def test_question_marks_and_plus_signs_in_a_url_are_read_as_their_writer_meant(url, keywords):
+    assert parse_target(f"postgresql://{url}") == parse_target(f"host=a {keywords}")
+
+
 def test_tilde_in_a_database_path_expands_to_the_home_directory(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert parse_target("~/bank").path == parse_target(Path("~/bank")).path == str(tmp_path / "bank")
 
 
-@pytest.mark.parametrize("name", ["host=a password=b", "localhost:7432", "~/bank"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "host=a password=b",
+        "localhost:7432",
+        "~/bank",
+        "Server=a;Pwd=b",
+        "u:p@a/d",
+        "postgres:/a",
+        "",
+        Path(":memory:"),
+    ],
+)
 def test_existing_data_directory_is_used_even_if_its_name_looks_like_an_address_or_has_a_tilde(
     tmp_path, monkeypatch, name
 ):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Mapping
 from typing import Self, TypeVar
 
@@ -13,6 +12,7 @@ from txndb.client.connection import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
+from txndb.client.target import TargetName
 from txndb.client.waiting import Steps
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -92,7 +92,7 @@ class Connection(ConnectionState):
 
 
 async def connect(
-    target: str | os.PathLike[str] | None = None,
+    target: TargetName | None = None,
     *,
     paramstyle: str = "pyformat",
     autocommit: bool = False,

@@ -4,19 +4,21 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
 from typing import Self, TypeVar
 
 from txndb.client import errors
 from txndb.client.cursor import Cursor
 from txndb.client.dial import APPLICATION_NAME, Dialer
+from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
+from txndb.client.target import TargetName
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -122,8 +124,17 @@ class Connection(ConnectionState):
         super().__init__(dialer)
         self._lock = threading.RLock()
 
+    def _turn(self) -> AbstractContextManager[object]:
+        """Return the lock to hold while using the session.
+
+        A forked child takes none for an embedded database. A thread of the parent may have held it at the fork, and
+        the session refuses all work there anyway.
+        """
+        dialer = self._session.dialer
+        return nullcontext() if isinstance(dialer, EmbeddedDialer) and dialer.is_inherited else self._lock
+
     def _in_turn(self, steps: Steps[T]) -> T:
-        with self._lock:
+        with self._turn():
             return finish(steps)
 
     def cursor(self) -> Cursor:
@@ -192,7 +203,7 @@ class Connection(ConnectionState):
 
     def copy_out(self, sql: str) -> Iterator[bytes]:
         """Run COPY … TO STDOUT and yield its data in chunks."""
-        with self._lock:
+        with self._turn():
             copy = finish(self._session.begin_copy_out(sql))
             try:
                 while (data := finish(self._session.read_copy_chunk(copy))) is not None:
@@ -202,7 +213,7 @@ class Connection(ConnectionState):
 
 
 def connect(
-    target: str | os.PathLike[str] | None = None,
+    target: TargetName | None = None,
     *,
     paramstyle: str = "pyformat",
     autocommit: bool = False,

@@ -145,9 +145,14 @@ class EmbeddedDialer:
         """The node, as user@embedded/database."""
         return f"{self._target.user}@embedded/{self._target.database}"
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the node runs in the process that this one was forked from."""
+        return self._use is not None and self._use.is_inherited
+
     def check_not_inherited(self) -> None:
-        """Raise `InterfaceError` if the node runs in the process that this one was forked from."""
-        if self._use is not None and self._use.is_inherited:
+        """Raise `InterfaceError` if the node belongs to the parent process."""
+        if self.is_inherited:
             raise InterfaceError(
                 "a connection to an embedded database cannot be used in a forked process; "
                 "to share a database, serve it with txndb start and connect in each process"

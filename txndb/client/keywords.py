@@ -51,6 +51,9 @@ def check_parameter(name: str, value: str) -> None:
     """Raise `InterfaceError` if a parameter is invalid or asks for something that the driver does not support."""
     if name in _REFUSED:
         raise InterfaceError(f"the connection parameter {name} is not supported")
+    if "=" in value and name in (*_CHOICES, *_NUMBERS, "host", "hostaddr", "port"):
+        # The value is not quoted, because it has taken in the next parameter, which may be the password.
+        raise InterfaceError(f"the value of {name} is missing, or is not separated from the next parameter")
     if name in _CHOICES and value not in _CHOICES[name]:
         raise InterfaceError(f"{name}={value} is not supported: use {' or '.join(_CHOICES[name])}")
     if name in _NUMBERS and not (value.isdecimal() and len(value) <= _DIGITS_MAX):

@@ -17,7 +17,6 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
@@ -31,7 +30,7 @@ from txndb.client.errors import DatabaseError, InterfaceError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters, place
 from txndb.client.prepared import PreparedStatements
-from txndb.client.target import Target, parse_target
+from txndb.client.target import Target, TargetName, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, RawResult, Wire
@@ -60,7 +59,7 @@ class ConnectOptions(msgspec.Struct, frozen=True):
 
 
 def read_arguments(
-    target: str | os.PathLike[str] | None,
+    target: TargetName | None,
     paramstyle: str = "pyformat",
     autocommit: bool = False,
     user: str | None = None,

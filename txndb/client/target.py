@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
-from typing import Final
-from urllib.parse import parse_qsl, unquote
+from typing import Final, TypeAlias
+from urllib.parse import unquote
 
 import msgspec
 
@@ -23,9 +23,32 @@ _PORT_MAX: Final = 65535
 _SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
 _LIBPQ_PORT: Final = 5432
 _KNOWN_KEYWORDS: Final = KEYWORDS | {"application_name", "client_encoding", "options", "database"}
-_ADDRESS: Final = r"(?:[\w.-]++|\[[0-9a-fA-F:]++\]):\d++"
-HOST_AND_PORT: Final = re.compile(rf"(?:[^/@]++@)?{_ADDRESS}(?:,{_ADDRESS})*+(?:/[^/?]*+)?(?:\?.*+)?$")
+_HOST: Final = r"(?:[\w.-]++|\[[0-9a-fA-F:]++\])"
+_ADDRESS: Final = rf"{_HOST}:\d++"
+_HOSTS: Final = rf"{_HOST}(?::\d++)?(?:,{_HOST}(?::\d++)?)*+"
+_DATABASE_AND_QUERY: Final = r"(?:/[^/?]*+)?(?:\?.*+)?$"
+HOST_AND_PORT: Final = re.compile(rf"(?:[^/@]++@)?{_ADDRESS}(?:,{_ADDRESS})*+{_DATABASE_AND_QUERY}")
 """Matches a URL that lacks only its scheme."""
+_HOST_LIST: Final = re.compile(rf"(?:[^/@]++@)?(?=[^/?]*:\d){_HOSTS}{_DATABASE_AND_QUERY}")
+"""Matches a URL that lacks its scheme and some of its ports."""
+_LOGIN_AND_HOST: Final = re.compile(
+    rf"[^/:]++:(?!\\)(?:[^/]*@|.*@(?={_ADDRESS})){_HOSTS}{_DATABASE_AND_QUERY}"
+)
+"""Matches a URL that has a password and lacks its scheme. If the password contains a slash, a port must follow."""
+_BROKEN_URL: Final = re.compile(r"\s*+(?:jdbc:)?(?:txndb|postgres(?:ql)?)(?:\+\w++)?:[/\\]", re.IGNORECASE)
+"""Matches a URL with a single slash after its scheme, which is also what `pathlib` makes of a correct one."""
+_SCHEME: Final = re.compile(r"\s*+(?:jdbc:)?[\w+.-]++:[/\\]++")
+_PARAMETERS: Final = re.compile(r"[?;].*", re.DOTALL)
+_SEMICOLON_STRING: Final = re.compile(r"[\w ]++=[^;]*+;")
+_SEMICOLON_KEYWORD: Final = re.compile(
+    r"(?:^|;)\s*+(?:server|host|data source|dsn|database|user(?: ?id|name)?|uid|password|pwd)\s*+=",
+    re.IGNORECASE,
+)
+"""Together, these two match the connection strings of ADO.NET and ODBC."""
+_PORTS: Final = re.compile(r"(?:\[[^\]]*+\]|:\d*+(?=,|$)|[^:])*+")
+"""Matches a list of hosts whose ports are all numbers."""
+
+TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -60,36 +83,59 @@ class Target(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, database=database or self.database, user=user or self.user)
 
 
-def parse_target(target: str | os.PathLike[str] | None) -> Target:
+def parse_target(target: TargetName | None) -> Target:
     """Parse a target. None or ":memory:" is in memory, a URL or a libpq connection string is a cluster, and anything
     else is a directory. A database that exists under the literal name always opens.
     """
     if target is None or target == ":memory:":
         return Target()
-    text = os.fspath(target)
+    text = os.fsdecode(target)
     for scheme in _SCHEMES:
         if text.startswith(scheme):
             return _parse_url(text[len(scheme) :], scheme)
     if not os.path.isdir(os.path.join(text, "engine")):
-        if isinstance(target, str):
+        if text == ":memory:":
+            return Target()
+        if not isinstance(target, os.PathLike):
             if _is_keyword_string(text):
                 return _parse_keywords(text)
-            if HOST_AND_PORT.match(text):
-                shown = _without_secrets(text)
-                raise InterfaceError(
-                    f"{shown!r} looks like the address of a server: "
-                    f'write "txndb://{shown}" for the server, or "./{shown}" for a directory'
-                )
+            _check_directory_name(text)
+        if _BROKEN_URL.match(text):
+            raise _invalid_target(text)
         with suppress(ValueError):  # An invalid character is reported below.
             text = os.path.expanduser(text)
     if "://" in text:
-        raise InterfaceError(
-            f"invalid connection target {_without_secrets(text)!r}: use txndb://host:port/database or a directory"
-        )
+        raise _invalid_target(text)
     try:
         return Target(path=os.path.realpath(text))
     except ValueError as error:  # a NUL character or a lone surrogate
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
+
+
+def _check_directory_name(text: str) -> None:
+    """Raise `InterfaceError` with the remedy if the text was probably not meant as the name of a new directory."""
+    if not text:
+        raise InterfaceError(
+            'the connection target is empty: write ":memory:" for a temporary database, or name a directory'
+        )
+    if _SEMICOLON_STRING.match(text) and _SEMICOLON_KEYWORD.search(text):
+        raise InterfaceError(
+            "a connection string with semicolons is not supported: "
+            'write "host=... dbname=... user=... password=..." for a server, or put "./" before a directory'
+        )
+    is_address = any(pattern.match(text) for pattern in (HOST_AND_PORT, _HOST_LIST, _LOGIN_AND_HOST))
+    if is_address and not _SCHEME.match(text):
+        shown = _without_secrets(text)
+        raise InterfaceError(
+            f"{shown!r} looks like the address of a server: "
+            f'write "txndb://{shown}" for the server, or "./{shown}" for a directory'
+        )
+
+
+def _invalid_target(text: str) -> InterfaceError:
+    return InterfaceError(
+        f"invalid connection target {_without_secrets(text)!r}: use txndb://host:port/database or a directory"
+    )
 
 
 def _is_keyword_string(text: str) -> bool:
@@ -102,10 +148,11 @@ def _is_keyword_string(text: str) -> bool:
 
 def _without_secrets(url: str) -> str:
     """Return a URL for an error message, with its login and its parameters left out."""
-    scheme, separator, rest = url.partition("://") if "://" in url else ("", "", url)
-    _, at, location = rest.rpartition("@")
-    address, question_mark, _ = location.partition("?")
-    return f"{scheme}{separator}{'...@' if at else ''}{address}{'?...' if question_mark else ''}"
+    scheme = match[0] if (match := _SCHEME.match(url)) else ""
+    login, at, location = url.removeprefix(scheme).rpartition("@")
+    if _PARAMETERS.search(login):  # The "@" may be within a parameter, so no part is safe to show.
+        return f"{scheme}..."
+    return f"{scheme}{'...@' if at else ''}{_PARAMETERS.sub('?...', location)}"
 
 
 def _parse_keywords(text: str) -> Target:
@@ -121,13 +168,39 @@ def _parse_keywords(text: str) -> Target:
 
 
 def _parse_url(rest: str, scheme: str) -> Target:
-    rest, _, query = rest.partition("?")
-    authority, _, database = rest.partition("/")
+    location, _, query = _with_escaped_login(rest).partition("?")
+    authority, _, database = location.partition("/")
     credentials, at, host_list = authority.rpartition("@")
+    if "@" in database + query and not _PORTS.fullmatch(host_list):  # The "port" may be part of a password.
+        raise InterfaceError("invalid URL: a port is not a number, or a password is not percent-encoded")
     user, _, password = credentials.partition(":") if at else ("", "", "")
     pairs = [("user", unquote(user)), ("password", unquote(password)), ("dbname", unquote(database))]
-    pairs += parse_qsl(query, keep_blank_values=True)
+    pairs += [_parse_parameter(parameter) for parameter in query.split("&") if parameter]
     return _cluster_target(host_list, pairs, DEFAULT_PORT if scheme == "txndb://" else _LIBPQ_PORT)
+
+
+def _with_escaped_login(rest: str) -> str:
+    """Percent-encode the question marks in a URL's login, where libpq allows them.
+
+    In `host:7432?user=me@example.com`, the text before the "@" is no login, although libpq reads it as one.
+    """
+    login, at, location = rest.partition("@")
+    hosts, _, query = login.partition("?")
+    if not at or "/" in login or ("=" in query and _PORTS.fullmatch(hosts)):
+        return rest
+    return f"{login.replace('?', '%3F')}@{location}"
+
+
+def _parse_parameter(parameter: str) -> tuple[str, str]:
+    """Decode a URL's `name=value`.
+
+    A "+" is a space for `urlencode`, and a plus sign for libpq. It is read as a space, except where it cannot be one:
+    in a value that writes its spaces as %20, and before the offset of a time zone.
+    """
+    name, _, value = parameter.partition("=")
+    if "%20" not in value:
+        value = re.sub(r"\+(?!\d)" if name.lower() == "timezone" else r"\+", " ", value)
+    return unquote(name), unquote(value)
 
 
 def _cluster_target(host_list: str, pairs: list[tuple[str, str]], default_port: int) -> Target:
