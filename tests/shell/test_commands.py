@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -195,6 +196,78 @@ def test_backslash_df_and_dx_list_functions_and_extensions(run):
         "pg_catalog,chr,text,integer,func",
         "citext,1.6,public,data type for case-insensitive character strings",
     ]
+
+
+def test_backslash_df_takes_modifiers_argument_types_and_regular_expressions(run):
+    expected = {
+        "\\dfp": ["pr"],
+        "\\dfn": ["f", "f"],
+        "\\dftp": ["pr", "tr"],
+        "\\dfwS rank": ["rank"],
+        "\\df f integer": ["f"],
+        "\\df f int4 -": ["f"],
+        "\\df f text[] text": [],
+        "\\df (pr|tr)": ["pr", "tr"],
+        '\\df "(pr|tr)"': [],
+    }
+    output, messages = run(
+        "BEGIN; CREATE FUNCTION f(int) RETURNS int LANGUAGE sql AS 'SELECT 42';\n"
+        "CREATE FUNCTION f(text[]) RETURNS int LANGUAGE sql RETURN 43;\n"
+        "CREATE PROCEDURE pr() LANGUAGE sql AS 'SELECT 1';\n"
+        "CREATE FUNCTION tr() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';\n"
+        + "\n".join([*expected, "\\df+ f", "\\dx+"])
+    )
+    assert messages == ""
+    *listings, details = output.split("Schema,Name,")[1:]
+    names = [[row.split(",")[1] for row in listing.splitlines()[1:]] for listing in listings]
+    assert names == list(expected.values())
+    assert all(text in details for text in ("SELECT 42", "RETURN 43", "plpgsql,language plpgsql"))
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [("\\dt a b", "too many arguments"), ("\\df a.b.c", "another database"), ("\\dxS", "invalid command")],
+)
+def test_describe_command_refuses_what_it_cannot_match(run, command, message):
+    assert message in run(command)[1]
+
+
+@pytest.mark.parametrize(
+    ("columns", "options", "data", "fields"),
+    [
+        ("", "NULL '-'", "01/02/2024,x\n-,y\n", ["1"]),
+        ("", "QUOTE ''''", "'01/02/2024',x\n", ["1"]),
+        ("", "QUOTE E'\\''", "'01/02/2024',x\n", ["1"]),
+        ("", "HEADER false", "01/02/2024,x\n\\.\n", ["1"]),
+        ("", "HEADER false", "2024-01-02,1.2.10\n", []),
+        ('(NAME, "day")', "HEADER false", "1.2.10,1.2.10\n", ["2"]),
+    ],
+)
+def test_day_first_warning_follows_the_copy_options_and_the_column_types(run, columns, options, data, fields):
+    Path("visits.csv").write_text(data)
+    _, messages = run(
+        "BEGIN; CREATE TEMP TABLE visits (day date, name text);\n"
+        f"\\copy visits {columns} FROM visits.csv (FORMAT csv, {options})"
+    )
+    assert "ERROR" not in messages
+    assert re.findall(r"every date of field (\d)", messages) == fields
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        "CREATE SUBSCRIPTION s CONNECTION 'host=h password = sesame' PUBLICATION p",
+        "ALTER SUBSCRIPTION s CONNECTION E'host=h sslpassword\\t=sesame'",
+        "ALTER SUBSCRIPTION s CONNECTION 'postgresql://u:open/sesame@h/d'",
+        "\\c u:sesame@h:7432/d",
+        "\\set new_password sesame",
+    ],
+)
+def test_history_file_omits_every_spelling_of_a_password(tmp_path, monkeypatch, entry):
+    path = tmp_path / "history"
+    monkeypatch.setenv("TXNDB_HISTORY", str(path))
+    _history().store_string(entry)
+    assert path.read_text() == ""
 
 
 @pytest.mark.parametrize(

@@ -31,14 +31,14 @@ _DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
 def dispatch(runner: Runner, line: str) -> None:
     """Run one backslash command."""
     word, *rest = line.rstrip("; ").split(maxsplit=1)
-    command = COMMANDS.get(_ALIASES.get(word, word))
-    if command is None:
+    handler = _find_handler(word)
+    if handler is None:
         runner.fail(f"invalid command {word}: \\? lists the commands")
         return
     try:
-        if runner.restriction and command.run is not _unrestrict:
+        if runner.restriction and handler is not _unrestrict:
             raise CommandError("backslash commands are restricted; only \\unrestrict is allowed")
-        command.run(runner, "".join(rest))
+        handler(runner, "".join(rest))
     except (CommandError, click.ClickException) as error:
         runner.fail(f"{word}: {error}")
     except BrokenPipeError:
@@ -54,9 +54,7 @@ def _quit(runner: Runner, argument: str) -> None:
 
 
 def _help(runner: Runner, argument: str) -> None:
-    lines = [
-        f"  {name + ' ' + command.arguments:28}{command.summary}\n" for name, command in COMMANDS.items()
-    ]
+    lines = [f"  {command.usage(name):27} {command.summary}\n" for name, command in COMMANDS.items()]
     lines.append(
         "A statement ends with a semicolon. Tab completes. Ctrl-C cancels what runs, or clears the line.\n"
     )
@@ -243,29 +241,49 @@ def _conninfo(runner: Runner, argument: str) -> None:
 
 
 class Command(NamedTuple):
-    """A backslash command's handler and its line in the help."""
+    """A backslash command's handler and its line in the help.
 
-    run: Callable[[Runner, str], None]
+    `modifiers` are the characters that may follow the name, in any order, and that the handler takes as `modifiers`.
+    As in psql, `S` includes system objects and `+` adds details.
+    """
+
+    run: Callable[..., None]
     arguments: str
     summary: str
+    modifiers: str = ""
+
+    def usage(self, name: str) -> str:
+        return f"{name}[{self.modifiers}] {self.arguments}" if self.modifiers else f"{name} {self.arguments}"
 
 
-def _relations(kinds: str, summary: str, *, verbose: bool = False) -> Command:
-    return Command(partial(describe.relations, kinds=kinds, verbose=verbose), "[PATTERN]", summary)
+def _find_handler(word: str) -> Callable[[Runner, str], None] | None:
+    """Return the handler for a command's name, which may be followed by modifiers."""
+    if command := COMMANDS.get(_ALIASES.get(word, word)):
+        return command.run
+    for name, command in COMMANDS.items():
+        modifiers = word.removeprefix(name)
+        if word.startswith(name) and set(modifiers) <= set(command.modifiers):
+            return partial(command.run, modifiers=modifiers)
+    return None
+
+
+def _relations(kinds: str, summary: str) -> Command:
+    return Command(partial(describe.relations, kinds), "[PATTERN]", summary, "S+")
 
 
 COMMANDS: Final = {
-    "\\d": Command(describe.details, "[PATTERN]", "all relations, or columns, indexes and constraints"),
-    "\\d+": Command(
-        partial(describe.details, verbose=True), "[PATTERN]", "also comments and views' definitions"
-    ),
-    "\\dt": _relations("rp", "tables"),
-    "\\dt+": _relations("rp", "tables with their comments", verbose=True),
+    "\\d": Command(describe.details, "[PATTERN]", "all relations, or columns, indexes and constraints", "S+"),
+    "\\dt": _relations("rp", "tables; S includes system objects, and + adds details"),
     "\\di": _relations("iI", "indexes"),
     "\\dv": _relations("vm", "views"),
     "\\ds": _relations("S", "sequences"),
-    "\\df": Command(describe.list_functions, "[PATTERN]", "functions, procedures and aggregates"),
-    "\\dx": Command(partial(describe.listing, describe.EXTENSIONS), "[PATTERN]", "extensions"),
+    "\\df": Command(
+        describe.list_functions,
+        "[PATTERN [TYPE ...]]",
+        "functions: aggregate, normal, procedure, trigger, window",
+        "anptwS+",
+    ),
+    "\\dx": Command(describe.list_extensions, "[PATTERN]", "extensions", "+"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),

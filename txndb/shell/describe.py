@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from txndb.client import Connection
-from txndb.shell.arguments import CommandError, substitute, unquoted
+from txndb.shell.arguments import CommandError, unquoted, words
 from txndb.shell.runner import Runner
 
 DATABASES: Final = """\
@@ -29,21 +29,45 @@ SELECT rolname AS "Role name", concat_ws(', ', CASE WHEN rolsuper THEN 'Superuse
     AS "Member of"
 FROM pg_catalog.pg_roles r WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
 
-EXTENSIONS: Final = """\
+_EXTENSIONS: Final = """\
 SELECT e.extname AS "Name", e.extversion AS "Version", n.nspname AS "Schema",
   COALESCE(pg_catalog.obj_description(e.oid, 'pg_extension'), '') AS "Description"
 FROM pg_catalog.pg_extension e JOIN pg_catalog.pg_namespace n ON n.oid = e.extnamespace
 WHERE e.extname ~ %s ORDER BY 1"""
+_EXTENSION_OBJECTS: Final = """\
+SELECT e.extname AS "Name", pg_catalog.pg_describe_object(d.classid, d.objid, 0) AS "Object description"
+FROM pg_catalog.pg_extension e LEFT JOIN pg_catalog.pg_depend d
+  ON d.refclassid = 'pg_catalog.pg_extension'::regclass AND d.refobjid = e.oid AND d.deptype = 'e'
+WHERE e.extname ~ %s ORDER BY 1, 2"""
 
 _FUNCTIONS: Final = """\
 SELECT n.nspname AS "Schema", p.proname AS "Name",
   COALESCE(pg_catalog.pg_get_function_result(p.oid), '') AS "Result data type",
   pg_catalog.pg_get_function_arguments(p.oid) AS "Argument data types",
-  CASE p.prokind WHEN 'a' THEN 'agg' WHEN 'w' THEN 'window' WHEN 'p' THEN 'proc' ELSE 'func' END AS "Type"
+  CASE p.prokind WHEN 'a' THEN 'agg' WHEN 'w' THEN 'window' WHEN 'p' THEN 'proc' ELSE 'func' END AS "Type"{more}
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
 WHERE n.nspname ~ %s AND p.proname ~ %s
-  AND (%s OR n.nspname NOT IN ('pg_catalog', 'information_schema', 'txndb_internal'))
+  AND (%s OR n.nspname NOT IN ('pg_catalog', 'information_schema', 'txndb_internal')){conditions}
 ORDER BY 1, 2, 4"""
+_FUNCTION_DETAILS: Final = """,
+  CASE p.provolatile WHEN 'i' THEN 'immutable' WHEN 's' THEN 'stable' ELSE 'volatile' END AS "Volatility",
+  pg_catalog.pg_get_userbyid(p.proowner) AS "Owner",
+  CASE WHEN p.prosecdef THEN 'definer' ELSE 'invoker' END AS "Security",
+  (SELECT lanname FROM pg_catalog.pg_language WHERE oid = p.prolang) AS "Language",
+  COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) AS "Source code",
+  COALESCE(pg_catalog.obj_description(p.oid, 'pg_proc'), '') AS "Description" """
+_IS_TRIGGER: Final = "p.prorettype = 'pg_catalog.trigger'::regtype"
+_FUNCTION_KINDS: Final = {
+    "a": "p.prokind = 'a'",
+    "n": f"p.prokind = 'f' AND NOT {_IS_TRIGGER}",
+    "p": "p.prokind = 'p'",
+    "t": _IS_TRIGGER,
+    "w": "p.prokind = 'w'",
+}
+_ARGUMENT_TYPE: Final = """
+  AND p.proargtypes[{position}] IN (
+    SELECT t.oid FROM pg_catalog.pg_type t JOIN pg_catalog.pg_namespace tn ON tn.oid = t.typnamespace
+    WHERE tn.nspname ~ %s AND (t.typname ~ %s OR pg_catalog.format_type(t.oid, NULL) ~ %s))"""
 
 _RELATIONS: Final = """\
 SELECT n.nspname AS "Schema", c.relname AS "Name",
@@ -104,54 +128,98 @@ _VERBOSE_SECTIONS: Final = {
         FROM pg_catalog.pg_class WHERE oid = {oid} AND relkind IN ('v', 'm')""",
     "Description:": "SELECT pg_catalog.obj_description({oid}, 'pg_class')",
 }
+_WILDCARDS: Final = {"*": ".*", "?": "."}
 
 
 def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
     """Convert a psql name pattern, such as `public.user*`, to regular expressions for the schema and the name.
 
-    `*` and `?` are wildcards. Letters are folded to lower case unless they are in double quotes.
+    `*` and `?` are wildcards, and the other operators of regular expressions, except `$` and `[]`, keep their meaning.
+    Text in double quotes is literal, and other letters are folded to lower case.
     """
-    parts = [".*", ""]
-    for piece in re.findall(r'"(?:[^"]|"")*"|.', substitute(pattern, runner.variables) or "*"):
+    parts = [""]
+    for piece in re.findall(r'"(?:[^"]|"")*"|\[\]|.', pattern or "*"):
         if piece == ".":
             parts.append("")
+        elif piece[0] == '"' or piece in ("$", "[]"):
+            parts[-1] += re.escape(unquoted(piece))
         else:
-            plain = unquoted(piece) if piece[0] == '"' else piece.lower()
-            parts[-1] += {"*": ".*", "?": "."}.get(piece) or re.escape(plain)
-    return f"^{parts[-2]}$", f"^{parts[-1]}$"
+            parts[-1] += _WILDCARDS.get(piece, piece.lower())
+    *database, schema, name = parts if parts[1:] else [".*", *parts]
+    if database:
+        [(current,)] = runner.conn.execute("SELECT current_database()").fetchall()
+        if database not in ([current], [re.escape(current)]):
+            raise CommandError(f"the pattern {pattern} names another database, or has too many dots")
+    return f"^({schema})$", f"^({name})$"
 
 
-def listing(query: str, runner: Runner, pattern: str) -> None:
-    """Run `query` to list the objects, such as databases, whose names match `pattern`, and show the result."""
-    runner.display.show(runner.conn.execute(query, _expressions(runner, pattern)[1:]))
+def _pattern(runner: Runner, argument: str) -> str:
+    """Return the only pattern among a command's arguments, or "" if there is none."""
+    pattern, *more = words(argument, runner.variables) or [""]
+    if more:
+        raise CommandError("too many arguments: expected at most one pattern")
+    return pattern
 
 
-def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> None:
+def listing(query: str, runner: Runner, argument: str) -> None:
+    """Run `query` to list the objects, such as databases, whose names match the pattern, and show the result."""
+    runner.display.show(runner.conn.execute(query, _expressions(runner, _pattern(runner, argument))[1:]))
+
+
+def relations(kinds: str, runner: Runner, argument: str, modifiers: str = "") -> None:
     """List the relations whose `relkind` is among `kinds`."""
-    query = _RELATIONS.format(more=(_INDEXED if "i" in kinds else "") + (_COMMENT if verbose else ""))
-    runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), bool(pattern))))
+    pattern = _pattern(runner, argument)
+    query = _RELATIONS.format(
+        more=(_INDEXED if "i" in kinds else "") + (_COMMENT if "+" in modifiers else "")
+    )
+    with_system = bool(pattern) or "S" in modifiers
+    runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), with_system)))
 
 
-def list_functions(runner: Runner, pattern: str) -> None:
-    """List functions, procedures and aggregates. Built-in ones appear only if there is a pattern."""
-    runner.display.show(runner.conn.execute(_FUNCTIONS, (*_expressions(runner, pattern), bool(pattern))))
+def list_extensions(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List extensions, or with `+` the objects in them."""
+    listing(_EXTENSION_OBJECTS if "+" in modifiers else _EXTENSIONS, runner, argument)
 
 
-def list_privileges(runner: Runner, pattern: str) -> None:
+def list_functions(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List functions, procedures and aggregates. Built-in ones appear only with a pattern or the modifier `S`.
+
+    Further patterns match the types of the first arguments, and `-` requires that there is no such argument.
+    """
+    pattern, *type_patterns = words(argument, runner.variables) or [""]
+    parameters = [*_expressions(runner, pattern), bool(pattern) or "S" in modifiers]
+    conditions = ""
+    if kinds := [condition for letter, condition in _FUNCTION_KINDS.items() if letter in modifiers]:
+        conditions += f" AND ({' OR '.join(kinds)})"
+    for position, type_pattern in enumerate(type_patterns):
+        if type_pattern == "-":
+            conditions += f" AND p.pronargs <= {position}"
+        else:
+            schema, name = _expressions(runner, type_pattern)
+            conditions += _ARGUMENT_TYPE.format(position=position)
+            parameters += [schema, name, name]
+    query = _FUNCTIONS.format(more=_FUNCTION_DETAILS if "+" in modifiers else "", conditions=conditions)
+    runner.display.show(runner.conn.execute(query, parameters))
+
+
+def list_privileges(runner: Runner, argument: str) -> None:
     """List the privileges and policies of tables, views and sequences."""
+    pattern = _pattern(runner, argument)
     query = _RELATIONS.format(more=_PRIVILEGES)
     runner.display.show(runner.conn.execute(query, ("rpvmS", *_expressions(runner, pattern), bool(pattern))))
 
 
-def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
+def details(runner: Runner, argument: str, modifiers: str = "") -> None:
     r"""Run `\d PATTERN`: show the columns, indexes and constraints of each matching relation.
 
     If the pattern names no schema and some matches are visible on the search path, only those are shown. Without a
     pattern, list all relations.
     """
+    pattern = _pattern(runner, argument)
     if not pattern:
-        relations(runner, "", "rpvmS", verbose=verbose)
+        relations("rpvmS", runner, "", modifiers)
         return
+    verbose = "+" in modifiers
     conn = runner.conn
     display = runner.display
     query = _RELATIONS.format(more=", c.oid, pg_catalog.pg_table_is_visible(c.oid)")

@@ -22,8 +22,14 @@ from txndb.shell.statements import bare_command, cut, is_blank, split_command
 
 _MARKS: Final = {"I": "", "T": "*", "E": "!"}
 _SECRET: Final = re.compile(
-    r"\bpassword\s*(?:e?'|u&'|\$)|password=|\bencryption_(?:key|passphrase)\b|://[^/\s]*:[^/\s]*@",
-    re.IGNORECASE,
+    r"""
+    \bpassword"?\s*(?:[en]?'|u&'|\$)            # the option of a role or a user mapping
+    | (?:password|pwd)(?:\s|\\[tnr])*(?:=|%3d)  # a parameter in a connection string or a URL
+    | \\set\s+\w*(?:password|passwd|pwd)\w*\s   # a variable of the shell
+    | \bencryption_(?:key|passphrase)\b
+    | (?:://|\\c(?:onnect)?\s+)[^/\s:]*:\S*@    # the login in a URL
+    """,
+    re.IGNORECASE | re.VERBOSE,
 )
 
 

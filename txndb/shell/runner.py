@@ -209,7 +209,7 @@ class Runner:
                     )
                 error.hint = error.hint or sample.delimiter_hint(sql, error)
                 raise
-            for warning in sample.warnings(sql, self.conn.parameters.get("DateStyle", "")):
+            for warning in sample.warnings(sql, self.conn):
                 self.warn(f"{self.script.place(self._line)}{warning}\n")
         elif sink is not None:
             sink(self.conn.copy_out(sql))
