@@ -136,3 +136,20 @@ def test_write_batch_that_both_adds_and_deletes_mvcc_versions_is_refused() -> No
     mvcc.put(batch, b"k", 1, b"v")
     with pytest.raises(InternalError, match="both adds and removes"):
         migrated(MemoryEngine()).write(batch)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_iterating_over_wide_rows_reads_only_a_few_pairs_for_each_one(reverse, monkeypatch):
+    """Raft snapshots and size measurements yield to the event loop between pairs, so no pair may take long."""
+    engine = migrated(MemoryEngine())
+    write(engine, [b"%04d" % number for number in range(200)], 5, WIDE)
+    read = []
+    iterate = engine.physical.iterate
+
+    def recording(*span, reverse):
+        return (read.append(pair) or pair for pair in iterate(*span, reverse=reverse))
+
+    monkeypatch.setattr(engine.physical, "iterate", recording)
+    for count, _ in enumerate(engine.iterate(*data_span(b"", KEY_MAX), reverse=reverse), 1):
+        assert len(read) <= 2 * count + 2
+    assert count == 200

@@ -92,12 +92,14 @@ class VersionedEngine:
         entries = self.physical.iterate(
             _live_bound(escaped_key + terminator), _live_bound(end), reverse=reverse
         )
+        # An entry that is `IN_HISTORY` takes part in the merge as None. Skipping it earlier would make the merge read
+        # all the wide rows of the span in one step, in its search for the next narrow one.
         versions = (
-            (key, entry[8:])
+            (key, entry[8:] if entry else None)
             for live_key, entry in entries
-            if entry and start <= (key := DATA + live_key[1:] + entry[:8]) < end
+            if start <= (key := DATA + live_key[1:] + entry[:8]) < end
         )
-        return iter(merge(versions, others, reverse=reverse))
+        return ((key, value) for key, value in merge(versions, others, reverse=reverse) if value is not None)
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         live_bytes = self.physical.approximate_bytes(_live_bound(start), _live_bound(end))
