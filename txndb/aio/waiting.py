@@ -100,9 +100,8 @@ class AsyncioWaiter:
             raise
         finally:
             threads.shutdown(wait=False)
-            del (
-                made
-            )  # Its exception refers to this frame, and the cycle would keep a dropped connection open.
+            # Its exception refers to this frame, and the cycle would keep a dropped connection open.
+            del made
 
     def close(self, sock: socket.socket) -> None:
         if sock in self._waits:

@@ -139,9 +139,8 @@ class TcpDialer:
             assert failure is not None
             raise failure
         finally:
-            del (
-                failure
-            )  # Its traceback refers to this frame, and the cycle would keep a dropped connection open.
+            # Its traceback refers to this frame, and the cycle would keep a dropped connection open.
+            del failure
 
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
         """Log in to one host. With sslmode `allow` or `prefer`, retry with TLS switched on or off if the first try
