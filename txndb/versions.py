@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.13.0"
+RELEASE: Final = "0.13.1"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
 BINARY_VERSION: Final = 13
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
