@@ -24,6 +24,7 @@ EXAMPLE_LOCALS = {
     "places": r"\.[0-9]{2}",
     "separator": ",",
     "word": "name",
+    "name": "delimiter",
     "run": ["a", None],
     "tag": "Code",
     "mark": "-",

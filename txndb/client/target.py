@@ -32,7 +32,7 @@ HOST_AND_PORT: Final = re.compile(rf"(?:[^/@]++@)?{_ADDRESS}(?:,{_ADDRESS})*+{_D
 _HOST_LIST: Final = re.compile(rf"(?:[^/@]++@)?(?=[^/?]*:\d){_HOSTS}{_DATABASE_AND_QUERY}")
 """Matches a URL that lacks its scheme and some of its ports."""
 _LOGIN_AND_HOST: Final = re.compile(
-    rf"[^/:]++:(?!\\)(?:[^/]*@|.*@(?={_ADDRESS})){_HOSTS}{_DATABASE_AND_QUERY}"
+    rf"[^/:]++:(?!\\)(?:[^/]*@|.*@(?={_ADDRESS})){_HOSTS}{_DATABASE_AND_QUERY}", re.DOTALL
 )
 """Matches a URL that has a password and lacks its scheme. If the password contains a slash, a port must follow."""
 _BROKEN_URL: Final = re.compile(r"\s*+(?:jdbc:)?(?:txndb|postgres(?:ql)?)(?:\+\w++)?:[/\\]", re.IGNORECASE)
@@ -45,7 +45,7 @@ _SEMICOLON_KEYWORD: Final = re.compile(
     re.IGNORECASE,
 )
 """Together, these two match the connection strings of ADO.NET and ODBC."""
-_PORTS: Final = re.compile(r"(?:\[[^\]]*+\]|:\d*+(?=,|$)|[^:])*+")
+_PORTS: Final = re.compile(r"(?:\[[^\[\]]*+\]|:\d*+(?=,|$)|[^:])*+")
 """Matches a list of hosts whose ports are all numbers."""
 
 TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
@@ -123,7 +123,7 @@ def _check_directory_name(text: str) -> None:
             "a connection string with semicolons is not supported: "
             'write "host=... dbname=... user=... password=..." for a server, or put "./" before a directory'
         )
-    is_address = any(pattern.match(text) for pattern in (HOST_AND_PORT, _HOST_LIST, _LOGIN_AND_HOST))
+    is_address = HOST_AND_PORT.match(text) or _HOST_LIST.match(text) or _LOGIN_AND_HOST.match(text)
     if is_address and not _SCHEME.match(text):
         shown = _without_secrets(text)
         raise InterfaceError(
@@ -199,7 +199,7 @@ def _parse_parameter(parameter: str) -> tuple[str, str]:
     """
     name, _, value = parameter.partition("=")
     if "%20" not in value:
-        value = re.sub(r"\+(?!\d)" if name.lower() == "timezone" else r"\+", " ", value)
+        value = re.sub(r"\+(?!\d)", " ", value) if name.lower() == "timezone" else value.replace("+", " ")
     return unquote(name), unquote(value)
 
 

@@ -27,7 +27,7 @@ _SECRET: Final = re.compile(
     | (?:password|pwd)(?:\s|\\[tnr])*(?:=|%3d)  # a parameter in a connection string or a URL
     | \\set\s+\w*(?:password|passwd|pwd)\w*\s   # a variable of the shell
     | \bencryption_(?:key|passphrase)\b
-    | (?:://|\\c(?:onnect)?\s+)[^/\s:]*:\S*@    # the login in a URL
+    | (?:://|\\c(?:onnect)?\s+)[^/\s:]*+:(?:(?!://)[^\s@])*+@  # the login in a URL
     """,
     re.IGNORECASE | re.VERBOSE,
 )
