@@ -58,7 +58,8 @@ def _sleep_for(context: CatalogContext, span: Interval) -> Datum:
 
 
 def _sleep_until(env: EvalContext, moment_us: int) -> Datum:
-    wait(asyncio.sleep(max(moment_us - env.clock_us(), 0) / SECOND_US))
+    while (left_us := moment_us - env.clock_us()) > 0:  # Timers count milliseconds, and may fire early.
+        wait(asyncio.sleep(max(left_us, 1000) / SECOND_US))
     return ""
 
 
