@@ -21,7 +21,8 @@ from txndb.sqlstate import SqlState
 
 _PIECE: Final = re.compile(
     r'(?P<escaped>\\")|"(?P<quoted>(?>[^"\\]++|\\.)*+)"?'
-    r"|(?P<mark>EEEE|eeee|FM|fm|SG|sg|MI|mi|PL|pl|PR|pr|TH|th|RN|rn|[9.,0DdGgSsLlVvBbCc])|(?P<other>.)",
+    r"|(?P<mark>EEEE|eeee|FM|fm|SG|sg|MI|mi|PL|pl|PR|pr|TH|th|RN|rn|[9.,0DdGgSsLlVvBbCc])"
+    r'|(?P<other>[^\\"9.,0DdGgSsLlVvBbCcEeFfMmPpTtRr]++|.)',
     re.DOTALL,
 )
 _ROMAN: Final = (
