@@ -14,7 +14,7 @@ from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.vector_index import quantize
 from txndb.sql.types import embeddings, hstore
 from txndb.sql.types.core import VECTOR
-from txndb.sql.types.representations import format_float4
+from txndb.sql.types.numeric.floats import format_float4
 from txndb.storage import mvcc
 
 ANSWERS = {

@@ -37,7 +37,8 @@ from txndb.sql.types.json import scalars as jsonscalars
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals, money
-from txndb.sql.types.representations import parse_name, strip_blanks, to_single
+from txndb.sql.types.numeric.floats import toward_exact
+from txndb.sql.types.representations import numeric_to_single, parse_name, strip_blanks, to_single
 from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 
@@ -124,8 +125,8 @@ def bool_text(value: bool) -> str:
     return "true" if value else "false"
 
 
-def numeric_to_float4(value: Decimal) -> float:
-    return to_single(decimals.to_float(value))
+def _integer_to_single(value: int) -> float:
+    return to_single(float(value) if abs(value) < 2**53 else toward_exact(float(value), value))
 
 
 def date_to_timestamptz(ctx: EvalContext, days: int) -> int:
@@ -205,7 +206,7 @@ _implicit((t.INT2, t.INT4), t.INT8)
 _assignment((t.INT4, t.INT8), t.INT2, int2_of, "int2_of({0})")
 _assignment(t.INT8, t.INT4, int4_of, "int4_of({0})")
 _implicit(_INTEGERS, t.FLOAT8, float, "float({0})")
-_implicit(_INTEGERS, t.FLOAT4, lambda value: to_single(float(value)))
+_implicit(_INTEGERS, t.FLOAT4, _integer_to_single)
 _implicit(_INTEGERS, t.NUMERIC, Decimal, "Decimal({0})")
 for _type, _check in zip(_INTEGERS, (int2_of, int4_of, int8_of), strict=True):
     _bits = 8 * _type.length - 1
@@ -217,7 +218,7 @@ _assignment(t.FLOAT8, t.FLOAT4, to_single)
 _assignment(t.FLOAT8, t.NUMERIC, decimals.from_float)
 _assignment(t.FLOAT4, t.NUMERIC, decimals.from_float4)
 _implicit(t.NUMERIC, t.FLOAT8, decimals.to_float, "numeric_to_float({0})")
-_implicit(t.NUMERIC, t.FLOAT4, numeric_to_float4)
+_implicit(t.NUMERIC, t.FLOAT4, numeric_to_single)
 _assignment((t.INT4, t.INT8, t.NUMERIC), t.MONEY, money.of_number)
 _assignment(t.MONEY, t.NUMERIC, lambda cents: Decimal(f"{cents}e-2"))
 _explicit(t.BOOL, t.INT4, int, "int({0})")

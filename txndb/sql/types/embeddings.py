@@ -18,11 +18,11 @@ import msgspec
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.numeric.floats import format_float4
 from txndb.sql.types.representations import (
     Representation,
     ValueKind,
     bad_binary,
-    format_float4,
     invalid_syntax,
 )
 from txndb.sql.types.typmods import Modifier

@@ -29,6 +29,7 @@ from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
+from txndb.sql.types.numeric.floats import format_float, format_float4, toward_exact
 from txndb.sql.types.search import queries, vectors, words
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
@@ -86,7 +87,7 @@ _FLOAT: Final = re.compile(
 )
 _FLOAT_SPECIAL: Final = re.compile(r"[+-]?(nan|inf|infinity)")
 _FLOAT4_MAX: Final = 3.4028235677973366e38
-_FLOAT4_TINY: Final = 7.006492321624086e-46
+_FLOAT4_TINY: Final = 2.0**-150
 _UUID: Final = re.compile(
     r"\{?([0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4})\}?\Z",
     re.ASCII | re.IGNORECASE,
@@ -166,7 +167,7 @@ def parse_float4(text: str, ctx: EvalContext) -> float:
     """Parse a FLOAT4, rounding to single precision."""
     if _FLOAT.match(text) is None:
         return _special_float("real", text)
-    value = float(text)
+    value = toward_exact(float(text), text)
     if abs(value) >= _FLOAT4_MAX or (abs(value) <= _FLOAT4_TINY and _has_nonzero_digit(text)):
         raise sql_error(
             SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'"{text.strip()}" is out of range for type real'
@@ -183,6 +184,11 @@ def to_single(value: float) -> float:
     if result == 0 and value != 0:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
     return result
+
+
+def numeric_to_single(value: Decimal) -> float:
+    """Cast NUMERIC to FLOAT4."""
+    return to_single(toward_exact(decimals.to_float(value), value))
 
 
 def parse_text_value(text: str, ctx: EvalContext) -> str:
@@ -260,35 +266,6 @@ def parse_uuid(text: str, ctx: EvalContext) -> bytes:
     if match is None or text.startswith("{") != text.endswith("}"):
         invalid_syntax("uuid", text)
     return bytes.fromhex(match[1].replace("-", ""))
-
-
-def format_float(value: float) -> str:
-    """Format a FLOAT8 as the shortest text that parses back to the same value, as with extra_float_digits = 1.
-
-    Exponent notation is used in the same cases as in PostgreSQL.
-    """
-    text = repr(value)
-    if "n" in text:
-        return "NaN" if value != value else ("Infinity" if value > 0 else "-Infinity")
-    if 1e15 <= abs(value) < 1e16:  # Python switches to exponent form one power of ten later than PostgreSQL.
-        digits = text.lstrip("-").replace(".", "").rstrip("0")
-        return f"{'-' if value < 0 else ''}{digits[0]}{'.' if digits[1:] else ''}{digits[1:]}e+15"
-    return text.removesuffix(".0")
-
-
-def format_float4(value: float) -> str:
-    """Format a FLOAT4 as the shortest text that parses back to the same single-precision value."""
-    if value != value or value in (float("inf"), float("-inf")) or value == 0:
-        return format_float(value)
-    texts = (f"{value:.{digits}e}" for digits in range(9))
-    text = next(t for t in texts if abs(float(t)) < _FLOAT4_MAX and to_single(float(t)) == value)
-    mantissa, _, exponent_text = text.partition("e")
-    exponent = int(exponent_text)
-    if exponent < -4 or exponent >= 6:
-        mantissa = mantissa.rstrip("0").rstrip(".") if "." in mantissa else mantissa
-        return f"{mantissa}e{'-' if exponent < 0 else '+'}{abs(exponent):02d}"
-    plain = f"{float(text):.{max(0, 8 - exponent)}f}" if exponent < 8 else f"{float(text):.0f}"
-    return plain.rstrip("0").rstrip(".") if "." in plain else plain
 
 
 def format_bool(value: bool) -> str:

@@ -51,13 +51,13 @@ from txndb.sql.types.nested.arraytext import (
 )
 from txndb.sql.types.nested.ranges import format_range, parse_range
 from txndb.sql.types.nested.records import Record, class_of, field_types, split_record
+from txndb.sql.types.numeric.floats import format_float
 from txndb.sql.types.representations import (
     Formatter,
     Parser,
     ValueKind,
     decode_text,
     decode_utf8,
-    format_float,
     format_identity,
     parse_text_value,
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
@@ -10,6 +9,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.sql.types.json.text import load
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.representations import numeric_to_single
 from txndb.sqlstate import SqlState
 
 KINDS: Final[dict[Any, str]] = {str: "string", list: "array", dict: "object"}
@@ -57,8 +57,4 @@ def double(text: str) -> float:
 
 def real(text: str) -> float:
     """Cast jsonb to real."""
-    try:
-        found: float = struct.unpack("!f", struct.pack("!f", decimals.to_float(number("real")(text))))[0]
-    except OverflowError:
-        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
-    return found
+    return numeric_to_single(number("real")(text))
