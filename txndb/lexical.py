@@ -61,6 +61,12 @@ class Piece(NamedTuple):
     end: int
 
 
+def bracketed(depth: int) -> str:
+    """Return a pattern for text in parentheses or brackets, which nest up to `depth` levels."""
+    inner = f"|{bracketed(depth - 1)}" if depth > 1 else ""
+    return rf"""[(\[](?>[^()\[\]'"]++|'[^']*+'|"[^"]*+"{inner})*+[)\]]"""
+
+
 def block_comment_end(text: str, start: int) -> int | None:
     """Return the end of the block comment that starts here, or None if it is not closed. Block comments nest."""
     depth = 0

@@ -3,6 +3,9 @@
 The comparison covers rows, column names and types, command tags, SQLSTATEs, error positions, notices and the
 transaction status. Known differences are marked in the files, and an obsolete mark fails the test. A statement marked
 as refused must fail with 0A000 and a position.
+
+The simple protocol lifts a statement's literals and the extended protocol does not, so every statement that both can
+send is tested both ways. Where PostgreSQL answers both alike, txndb must too, including the text of an error.
 """
 
 from __future__ import annotations
@@ -44,6 +47,12 @@ def _refused(outcomes: list[wire.Outcome]) -> bool:
     return ("0A000", "") not in errors and any(code == "0A000" for code, _ in errors)
 
 
+def _alike(first: wire.Outcome, second: wire.Outcome) -> bool:
+    """Whether two outcomes are equal, including the error message, apart from the numbers in generated names."""
+    first_message, second_message = (re.sub(r"\d{4,}", "", outcome.message) for outcome in (first, second))
+    return first.same(second) and first_message == second_message
+
+
 @pytest.mark.process
 @pytest.mark.parametrize(("path", "name"), SECTIONS, ids=[f"{path.stem}-{name}" for path, name in SECTIONS])
 def test_statements_match_postgres(
@@ -65,6 +74,12 @@ def test_statements_match_postgres(
             problems.append(f"{where}\n  is marked as different, but now matches PostgreSQL")
         if statement.known == "refused" and not _refused([actual[statement.line, m] for m in modes]):
             problems.append(f"{where}\n  is not refused with 0A000 and a position")
+        if "simple" in modes and "extended" in modes:
+            lifted, plain = (statement.line, "simple"), (statement.line, "extended")
+            if _alike(expected[lifted], expected[plain]) and not _alike(actual[lifted], actual[plain]):
+                problems.append(
+                    f"{where}\n  with lifting {_describe(actual[lifted])}\n  without      {_describe(actual[plain])}"
+                )
         if not statement.known:
             problems += [
                 f"{where}\n  {m}\n  PostgreSQL {_describe(expected[statement.line, m])}"

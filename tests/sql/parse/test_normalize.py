@@ -3,46 +3,56 @@
 from __future__ import annotations
 
 import random
-import re
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from tests.support.sql import wire
 from tests.support.sql.client_statements import captured_statements, catalog_queries
+from txndb.errors import TxndbError
 from txndb.sql.parse import Normalized, ast, normalize, parse
-from txndb.sql.parse.normalize import _normalize
+from txndb.sql.parse.lifting import confirm_lifting
 from txndb.sql.parse.precedence import number
+from txndb.sql.parse.shapes import shorten, split_literals
+from txndb.sql.types.numeric.decimals import negate
 
 
-def restore_constants(node: Any, normalized: Normalized) -> Any:
+def restore_constants(node: Any, sql: str, normalized: Normalized) -> Any:
     """Return the syntax tree with each parameter that normalization introduced replaced by its original constant."""
     if isinstance(node, tuple):
-        return tuple(restore_constants(item, normalized) for item in node)
-    if isinstance(node, ast.Param) and normalized.literals and node.index >= normalized.first:
-        literal = normalized.literals[node.index - normalized.first]
+        return tuple(restore_constants(item, sql, normalized) for item in node)
+    if isinstance(node, ast.Param) and normalized.literals:
+        literal = normalized.literals[node.index - 1]
         if literal.kind == "unknown":
             return ast.Literal("string", literal.value)
-        return ast.Literal("numeric" if literal.kind == "numeric" else "integer", literal.value)
+        value = Decimal(sql[literal.pos - 1 : literal.end])
+        assert value == literal.value
+        return ast.Literal("numeric" if literal.kind == "numeric" else "integer", value)
     if not isinstance(node, ast.Node):
         return node
     changes = {
-        f: restore_constants(getattr(node, f), normalized)
+        f: restore_constants(getattr(node, f), sql, normalized)
         for f in node.__struct_fields__
         if f not in ("pos", "end")
     }
     changed = msgspec.structs.replace(node, **changes)
     if isinstance(changed, ast.Unary) and changed.op == "-" and isinstance(changed.arg, ast.Literal):
         value = changed.arg.value
-        if isinstance(value, int | Decimal) and not isinstance(value, bool):
-            return number(-value, 0)  # the parser folds the sign into a constant
+        if changed.arg.kind == "numeric":  # The parser folds the sign into a constant.
+            return ast.Literal("numeric", negate(value))
+        if changed.arg.kind == "integer":
+            return number(-int(value), 0)
     return changed
 
 
 def assert_round_trips(sql: str) -> Normalized:
     normalized = normalize(sql)
-    assert [restore_constants(s, normalized) for s in parse(normalized.text)] == parse(sql), normalized.text
+    assert [restore_constants(s, sql, normalized) for s in parse(normalized.text)] == parse(sql), (
+        normalized.text
+    )
     return normalized
 
 
@@ -51,7 +61,7 @@ def assert_round_trips(sql: str) -> Normalized:
     [
         ("SELECT a FROM t WHERE b = 7", "SELECT a FROM t WHERE b = $1", (7,)),
         ("SELECT a FROM t WHERE b = 'it''s' LIMIT 5", "SELECT a FROM t WHERE b = $1 LIMIT $2", ("it's", 5)),
-        ("SELECT a FROM t WHERE b = $2 AND c = 1;", "SELECT a FROM t WHERE b = $2 AND c = $3;", (1,)),
+        ("SELECT a FROM t WHERE b = $2 AND c = 1;", None, ()),
         ("INSERT INTO t VALUES (1, -2, NULL)", "INSERT INTO t VALUES ($1, -$2, NULL)", (1, 2)),
         (
             "UPDATE t SET a = a + 1 WHERE b IN (1, 2)",
@@ -78,7 +88,16 @@ def assert_round_trips(sql: str) -> Normalized:
         ("SELECT timestamp(3) '2020-01-01', interval '1' day, date '2020-01-01', int4 '7'", None, ()),
         ("SELECT '5'::Interval day", "SELECT $1::Interval day", ("5",)),
         ("SELECT a FROM t AS OF SYSTEM TIME '-5s' WHERE b = 1", None, (1,)),
-        ("SELECT extract('year' from a), a AT TIME ZONE 'UTC' FROM t", None, ()),
+        ("SELECT extract('year' from a), a AT TIME ZONE 'UTC' FROM t", None, ("UTC",)),
+        ("SELECT timestamptz(0) '2020-01-01', 5 FROM f() x(a timetz(0), b int[2])", None, (5,)),
+        ("SELECT values[1] FROM t WHERE set = 2 GROUP BY values[1]", None, (2,)),
+        ("SELECT a FROM t WHERE b = -3 GROUP BY a, - (4) LIMIT 1", None, (3,)),
+        ("SELECT array_agg(DISTINCT a + 1 ORDER BY a + 1), 2 FROM t", None, (2,)),
+        ("SELECT random() * 2, rank() OVER (ORDER BY random() * 2) FROM t WHERE a = 3", None, (3,)),
+        ("SELECT 1::float(24)", "SELECT $1::float(24)", (1,)),
+        ("SELECT 1 INTO u FROM t", None, ()),
+        ("SELECT 'a'b, 1", None, ()),
+        ("SELECT 'a\0', 1", None, ()),
         (
             "SELECT a FROM t WHERE b LIKE 'x%' ESCAPE '!'",
             "SELECT a FROM t WHERE b LIKE $1 ESCAPE '!'",
@@ -159,18 +178,56 @@ def test_normalization_preserves_the_syntax_tree(sql: str) -> None:
     assert_round_trips(sql)
 
 
-def test_cached_normalization_matches_uncached_normalization() -> None:
+def test_every_compared_statement_keeps_its_syntax_tree() -> None:
+    lifted = 0
+    for path in sorted((Path(__file__).parents[1] / "postgres").glob("*.txt")):
+        for script in {statement.sql for _, statements in wire.read(path) for statement in statements}:
+            try:
+                statements = parse(script)
+            except TxndbError:
+                continue
+            for statement in statements:
+                sql = script[statement.pos - 1 : statement.end]
+                if normalize(sql).literals:
+                    lifted += len(assert_round_trips(sql).literals)
+    assert lifted > 10_000
+
+
+def test_shortened_lists_lift_the_same_literals_as_whole_ones() -> None:
     rng = random.Random(1)
-    others = ("1", "7", "2147483648", "3000000000", "1.50", "''", "'it''s'", "' into '", "'*/ 2'", "'\n'")
-    forms = (
-        "SELECT a1, 2 FROM t WHERE b = 3 AND c = 'x' ORDER BY 1 LIMIT 5",
-        "SELECT 'a', /* 'b' 4 */ \"c 5\" FROM t -- 6\n WHERE d IN (1, 2.5, 1e3, .5) LIMIT /* x */ 9 OFFSET 2",
-        "INSERT INTO t VALUES (1, 'a', date '2020-01-01', E'\\n', $1, 'b'::varchar(3))",
-        "UPDATE t SET a = a + 1, b = 'x' WHERE k = -2 AND 'c' BETWEEN d AND 5 RETURNING round(a, 2)",
-        "SELECT a + 1, count(*) FROM t WHERE b = 2 GROUP BY a + 1",
+    items = ("1", "-2", "'a'", "3.5", "NULL", "date '2020-01-01'", "'b'::varchar(3)", "f(1, 'c', 2, 2, 2, 4)")
+    items += (
+        "(SELECT 1, 2, 3, 4, 5 ORDER BY 1, 2, 2, 3 LIMIT 6)",
+        "a + 1",
+        '"x,1,1,1,"',
+        "ARRAY[1, -1, 1, 1, 2]",
     )
-    for _ in range(3000):
-        sql = re.sub(
-            r"'[^']*'|\d+", lambda m: rng.choice((m[0], m[0], m[0], rng.choice(others))), rng.choice(forms)
-        )
-        assert normalize(sql) == _normalize(sql), sql
+    forms = (
+        "SELECT @ FROM t WHERE a IN (@) ORDER BY 1, @",
+        "SELECT (@), (@), (@), (@), (@)",
+        "SELECT @ GROUP BY @",
+    )
+    for _ in range(150):
+        drawn = rng.sample(items, 3)
+        lists = [", ".join(rng.choices(drawn, k=rng.randrange(1, 9))) for _ in range(5)]
+        sql = rng.choice(forms).replace("@", "{}").format(*lists)
+        shape, _ = split_literals(sql)
+        short_shape, indexes = shorten(shape)
+        short_lifting = confirm_lifting(short_shape)
+        assert tuple(short_lifting[index] for index in indexes) == confirm_lifting(shape), sql
+        assert_round_trips(sql)
+
+
+def test_long_lists_of_any_length_are_confirmed_on_one_short_example() -> None:
+    rng = random.Random(2)
+    shapes = set()
+
+    def recording_shapes(shape: str) -> tuple:
+        shapes.add(shape)
+        return confirm_lifting(shape)
+
+    for count in (500, 3000):
+        rows = [f"({n}, {rng.choice(('NULL', n, -n - 1))}, date '2020-01-01', 'a')" for n in range(count)]
+        sql = f"INSERT INTO t VALUES (0), {', '.join(rows)}, (0) RETURNING a IN ({', '.join(['7'] * count)})"
+        assert normalize(sql, recording_shapes).text.count("date '") == count
+    assert [len(shape) < 200 for shape in shapes] == [True]

@@ -191,11 +191,8 @@ class BindContext:
         """Records what each name resolves to. It is set only while a definition is bound in order to be stored."""
         self.used_extension = ""
         """The extension whose function or operator the expression that is being bound has resolved to, if any."""
-        self.absent_params = 0
-        """A reference to `$1` up to this number raises 42P02, because the simple query protocol supplies no parameters.
-
-        The parameters that replaced the statement's literals have higher numbers.
-        """
+        self.params_absent = False
+        """Whether a parameter raises 42P02, because the simple query protocol supplies no values."""
         self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Cte]] = []
         self.unnamed: dict[int, tuple[Cte, list[dict[str, Cte]]]] = {}
@@ -307,7 +304,7 @@ class BindContext:
         """Bind the client's parameter `$index` (from 1). Raise 42P02 if the client supplies none."""
         if (
             index < 1
-            or index <= self.absent_params
+            or self.params_absent
             or (self.variables is not None and index > self.variables.numbered)
         ):
             raise sql_error(

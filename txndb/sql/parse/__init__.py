@@ -6,12 +6,11 @@ statement's plan cache key from its text.
 
 from __future__ import annotations
 
-from txndb.sql.parse.normalize import Lifted, Normalized, normalize
+from txndb.sql.parse.normalize import Normalized, normalize
 from txndb.sql.parse.parser import parse, parse_one
 from txndb.sql.parse.tokens import Token, is_complete, scan, split_statements, tokenize
 
 __all__ = [
-    "Lifted",
     "Normalized",
     "Token",
     "is_complete",

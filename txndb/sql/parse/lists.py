@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.datum import Datum
-from txndb.lexical import IN_WORD, SPACE, STRING_PART, WORD
+from txndb.lexical import IN_WORD, SPACE, STRING_PART, WORD, bracketed
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import BOOL, INT2, INT4, INT8, INTEGER_OIDS, TEXT
@@ -48,16 +48,8 @@ _NULL: Final = _KEYWORD_INDEXES["null"]
 
 _QUOTED: Final = r"""'[^']*+'|"[^"]*+\""""
 _COMMA: Final = rf"{SPACE}*+,{SPACE}*+"
-
-
-def _bracketed(depth: int) -> str:
-    """Return a pattern for text in parentheses or brackets, which nest up to `depth` levels."""
-    inner = f"|{_bracketed(depth - 1)}" if depth > 1 else ""
-    return rf"""[(\[](?>[^()\[\]'"]++|{_QUOTED}{inner})*+[)\]]"""
-
-
-_ROW: Final = re.compile(rf"(?=\(){_bracketed(4)}")
-_CELL: Final = re.compile(rf"""((?>[^,()\[\]'"]++|{_QUOTED}|{_bracketed(3)})*+)[,)\]]""")
+_ROW: Final = re.compile(rf"(?=\(){bracketed(4)}")
+_CELL: Final = re.compile(rf"""((?>[^,()\[\]'"]++|{_QUOTED}|{bracketed(3)})*+)[,)\]]""")
 _LIST: Final = re.compile(
     rf"{_QUOTED}|\.{SPACE}*+{WORD}"
     rf"|IN{SPACE}*+\({SPACE}*+(?P<items>(?P<item>\x00(?:::\w++)?)(?>{_COMMA}(?P=item))++){SPACE}*+\)"
@@ -135,6 +127,8 @@ def may_have_lists(text: str) -> bool:
         return False
     if _NEXT_ROW.search(text):
         return True
+    if text.count("$") <= UNPADDED_ITEMS_MAX:
+        return False
     return _MANY_ITEMS.search(text) is not None and _IN_KEYWORD.search(text.lower()) is not None
 
 

@@ -64,7 +64,7 @@ def parse(sql: str) -> list[ast.Statement]:
     for at, token in enumerate(tokens):
         if token.kind in ("SEMICOLON", "EOF"):
             if at > first:
-                statements.append(_statement(sql, tokens[first : at + 1]))
+                statements.append(_statement(ParseContext(sql), tokens[first : at + 1]))
                 if len(tokens) > limits.STATEMENT_TURN_STEPS:
                     yield_point(at - first)
             first = at + 1
@@ -118,11 +118,17 @@ def parse_type_name(text: str) -> ast.TypeName:
     raise sql_error(SqlState.SYNTAX_ERROR, f'invalid type name "{text}"')
 
 
-def _statement(sql: str, tokens: list[Token]) -> ast.Statement:
+def parse_with_constants(sql: str) -> tuple[ast.Statement, list[int]]:
+    """Parse a statement without a semicolon. Also return the positions of the constants that it has as expressions."""
+    ctx = ParseContext(sql)
+    return _statement(ctx, tokenize(sql)), ctx.constant_positions
+
+
+def _statement(ctx: ParseContext, tokens: list[Token]) -> ast.Statement:
+    sql = ctx.sql
     _reject_unsupported_statement(tokens)
     if tokens[0].kind == "CREATE":
         tokens = _with_aggregate_arguments(tokens)
-    ctx = ParseContext(sql)
     try:
         tree = _parser().parse(sql, tokens, ctx)
     except SqlError as error:

@@ -197,8 +197,10 @@ def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:
         return ast.Not(argument, pos=op.pos)
     if op.op == "-" and isinstance(argument, ast.Literal):
         value = argument.value
+        if isinstance(value, Decimal) and str(value) != str(2**63):
+            return ast.Literal("numeric", negate(value), pos=op.pos)
         if argument.kind in ("integer", "numeric") and isinstance(value, int | Decimal):
-            return number(negate(value) if isinstance(value, Decimal) else -value, op.pos)
+            return number(-int(value), op.pos)
     return ast.Unary(op.op, argument, pos=op.pos)
 
 

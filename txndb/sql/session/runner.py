@@ -263,5 +263,5 @@ def inner_source(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs, sour
     inner.kinds = source.kinds
     inner.variables = source.variables
     inner.client_params = source.client_params
-    inner.absent_params = source.absent_params
+    inner.params_absent = source.params_absent
     return inner

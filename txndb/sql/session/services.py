@@ -18,6 +18,7 @@ from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.lifting import Lifting, confirm_lifting
 from txndb.sql.parse.lists import Folded
 from txndb.sql.parse.normalize import Normalized
 from txndb.sql.replication.feed import ChangeFeed
@@ -55,6 +56,9 @@ SYNTAX_TEXT_MAX: Final = 16 * 1024
 SYNTAX_TOTAL_MAX: Final = 1024 * 1024
 """The limit on the total length of the texts whose syntax trees are cached."""
 FOLDED_CACHE_SIZE: Final = 128
+SHAPES_CACHED: Final = 2 * PLANS_CACHED
+SHAPES_TEXT_MAX: Final = PLANS_TEXT_MAX
+"""The limit on the total length of the cached shapes."""
 
 
 class Admin(Protocol):
@@ -197,6 +201,8 @@ class SqlServices:
         """The parsed statements of each text."""
         self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
+        self.shapes: Cache[tuple[Lifting, ...]] = Cache(SHAPES_CACHED, SHAPES_TEXT_MAX)
+        """For each shape of statement, which of its literals may become parameters."""
         self.folded: Cache[Folded] = Cache(FOLDED_CACHE_SIZE)
         """The folded form of each (text, parameter types) that has lists."""
         self.host = host
@@ -236,3 +242,12 @@ class SqlServices:
             if len(sql) <= SYNTAX_TEXT_MAX:
                 self.syntax.put(sql, statements, len(sql))
         return statements
+
+    def lifting(self, shape: str) -> tuple[Lifting, ...]:
+        """Return which literals of a statement's shape may become parameters. Only a new shape is parsed."""
+        lifting = self.shapes.get(shape)
+        if lifting is None:
+            lifting = confirm_lifting(shape)
+            if len(shape) <= SHAPES_TEXT_MAX:
+                self.shapes.put(shape, lifting, len(shape))
+        return lifting

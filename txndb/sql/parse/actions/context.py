@@ -24,6 +24,11 @@ class ParseContext:
         Their operands are mutable lists until the parse ends, so that a long `a UNION b UNION c ...` is built in linear
         time.
         """
+        self.constant_positions: list[int] = []
+        """The positions of the strings and numbers that the grammar has read as constants, in ascending order.
+
+        Others, such as the string in `date '…'` or the bound in `int[3]`, are part of the syntax around them.
+        """
 
     def fail(self, pos: int | None) -> SqlError:
         """Return a syntax error at the token that starts at `pos`, or at the look-ahead if `pos` is None."""

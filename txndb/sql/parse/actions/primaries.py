@@ -35,10 +35,12 @@ def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
         value = None
     if value is None or value.adjusted() > NUMERIC_EXPONENT_MAX or int(value.as_tuple().exponent) < -16_383:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format", position=pos)
+    ctx.constant_positions.append(pos)
     return ast.Literal("numeric", value, pos=pos)
 
 
 def constant_string(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
+    ctx.constant_positions.append(pos)
     return ast.Literal("string", token.value, pos=pos)
 
 

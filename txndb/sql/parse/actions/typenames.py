@@ -8,7 +8,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.actions.words import constant_integer
+from txndb.sql.parse.actions.words import integer_literal
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
@@ -69,7 +69,9 @@ def _float(ctx: ParseContext, pos: int, modifiers: Sequence[ast.Expr]) -> ast.Ty
     if not 1 <= bits <= 53:
         limit = "at least 1 bit" if bits < 1 else "less than 54 bits"
         raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, f"precision for type float must be {limit}", position=pos
+            SqlState.INVALID_PARAMETER_VALUE,
+            f"precision for type float must be {limit}",
+            position=modifiers[0].pos,
         )
     return ast.TypeName(("float4" if bits <= 24 else "float8",), pos=pos)
 
@@ -124,9 +126,9 @@ def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None
 
 
 def type_interval_fields(ctx: ParseContext, pos: int, fields: tuple[str, Token | None]) -> ast.TypeName:
-    precision = () if fields[1] is None else (constant_integer(ctx, pos, fields[1]),)
+    precision = () if fields[1] is None else (integer_literal(pos, fields[1]),)
     return ast.TypeName(("interval",), precision, fields=fields[0], pos=pos)
 
 
 def type_interval_precision(ctx: ParseContext, pos: int, precision: Token) -> ast.TypeName:
-    return ast.TypeName(("interval",), (constant_integer(ctx, pos, precision),), pos=pos)
+    return ast.TypeName(("interval",), (integer_literal(pos, precision),), pos=pos)

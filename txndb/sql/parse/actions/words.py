@@ -93,6 +93,11 @@ def qname(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Name:
 
 
 def constant_integer(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
+    ctx.constant_positions.append(pos)
+    return integer_literal(pos, token)
+
+
+def integer_literal(pos: int, token: Token) -> ast.Literal:
     if len(token.value) < 19:
         return ast.Literal("integer", int(token.value), pos=pos)
     return precedence.number(Decimal(token.value), pos)

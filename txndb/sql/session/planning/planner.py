@@ -102,7 +102,7 @@ def _declare_parameters(bind_context: BindContext, source: Source, node: ast.Sta
         bind_context.lifted_strings = frozenset(
             index for index, type_ in enumerate(bind_context.param_types) if type_ is None
         )
-    bind_context.absent_params = source.absent_params
+    bind_context.params_absent = source.params_absent
     bind_context.all_typed = source.client_params
     bind_context.variables = source.variables
 
@@ -289,7 +289,25 @@ class Planner:
         except TxndbError as error:
             # The error may stem from an outdated catalog. In that case this raises, and the caller plans again.
             block.use(frozenset(uses))
-            if source.folded is not None and isinstance(error, SqlError | FeatureNotSupportedError):
-                source.unfold()  # The error must name the client's positions, types and parameters.
-                return self._plan(catalog, source, block, to_run=to_run)
+            if not isinstance(error, SqlError | FeatureNotSupportedError):
+                raise
+            if source.folded is None and not source.literals:
+                raise
+        # The error must be that of the statement as the client wrote it, with its positions, types and parameters.
+        source.unfold()
+        if source.literals:
+            self._check_as_written(catalog, source, block, to_run=to_run)
+            source.restore_literals(self._services, range(PARAMETERS_MAX))
+        return self._plan(catalog, source, block, to_run=to_run)
+
+    def _check_as_written(self, catalog: Catalog, source: Source, block: Block, *, to_run: bool) -> None:
+        """Raise the error, if any, of planning a statement with its literals in place.
+
+        `source` keeps its parameters, so that the statistics of failed statements are still grouped by shape.
+        """
+        assert source.normalized is not None
+        try:
+            self._plan(catalog, Source(source.sql), block, to_run=to_run)
+        except TxndbError as error:
+            error.position = source.normalized.normalized_position(error.position)
             raise

@@ -30,7 +30,8 @@ from txndb.sql.large_values import (
 from txndb.sql.parse import ast
 from txndb.sql.parse.comments import Removals, position_with_comments, remove_comments
 from txndb.sql.parse.lists import Folded, fold_lists, may_have_lists
-from txndb.sql.parse.normalize import Lifted, Normalized, normalize, with_parameters
+from txndb.sql.parse.normalize import Normalized, normalize, with_parameters
+from txndb.sql.parse.shapes import Literal
 from txndb.sql.parse.shortcuts import parse_shortcut
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
@@ -59,14 +60,12 @@ class Source(msgspec.Struct, eq=False):
     node: ast.Statement | None = None
     normalized: Normalized | None = None
     offset: int = 0
-    literals: tuple[Lifted, ...] = ()
+    literals: tuple[Literal, ...] = ()
     empty: bool = False
     plan: Plan | None = None
     """The plan with which the statement last ran."""
-    absent_params: int = 0
-    """How many parameter numbers, from $1 up, have no value, so that using one is an error. This applies to the simple
-    query protocol, which cannot supply parameters.
-    """
+    params_absent: bool = False
+    """Whether using a parameter is an error, as in the simple query protocol, which cannot supply their values."""
     client_params: bool = False
     """Whether the client supplies the parameters, as in the extended protocol. Planning must then infer a type for
     each.
@@ -92,8 +91,7 @@ class Source(msgspec.Struct, eq=False):
     def values(
         self, executable: Executable, params: Sequence[Datum], env: types.EvalContext
     ) -> Sequence[Datum]:
-        """Return the values for the plan's parameters: the client's, then the literals that were extracted from the
-        text.
+        """Return the values for the plan's parameters: the client's, or the literals that were lifted from the text.
 
         String literals are parsed as the types that planning inferred. The statement's execution context must already
         exist, because a literal such as 'now' needs the statement's time.
@@ -109,12 +107,11 @@ class Source(msgspec.Struct, eq=False):
                     f"but the statement requires {len(executable.param_types)}",
                 )
             return params
-        values: list[Datum] = list(params)
-        first = len(values)
+        values: list[Datum] = []
         for i, literal in enumerate(self.literals):
             value: Datum = literal.value
             if literal.kind == "unknown":
-                type_ = executable.param_types[first + i if folded is None else folded.slots[i]]
+                type_ = executable.param_types[i if folded is None else folded.slots[i]]
                 if (
                     type_.kind != ValueKind.STR
                     or type_.typmod >= 0
@@ -138,6 +135,10 @@ class Source(msgspec.Struct, eq=False):
                 if len(statements) == 1 and isinstance(statements[0], PLANNED):
                     return statements
             self.unfold()
+        if self.literals:
+            with suppress(SqlError, FeatureNotSupportedError):
+                return services.parsed(self.text)
+            self.restore_literals(services, range(PARAMETERS_MAX))  # The error must quote the client's text.
         return services.parsed(self.text)
 
     def fold(self, services: SqlServices, oids: tuple[int, ...]) -> None:
@@ -185,18 +186,15 @@ class Source(msgspec.Struct, eq=False):
         self.text = normalized.text
         self.normalized = normalized
         self.literals = normalized.literals
-        if self.literals:
-            self.sql = sql
-            self.absent_params = normalized.first - 1
-            self.kinds = kinds = normalized.kinds
-            self.param_types = (None,) * self.absent_params + tuple([_LITERAL_TYPES[kind] for kind in kinds])
-        else:
-            self.absent_params = PARAMETERS_MAX if "$" in sql else 0
-            self.kinds = ()
+        if not self.literals:
+            self.params_absent = "$" in sql
+            self.kinds = ("absent",) if self.params_absent else ()
             self.param_types = ()
-        if self.absent_params:
-            self.kinds = ("absent", *self.kinds)
-        elif len(self.literals) > 1 and may_have_lists(self.text):
+            return
+        self.sql = sql
+        self.kinds = kinds = normalized.kinds
+        self.param_types = tuple(map(_LITERAL_TYPES.__getitem__, kinds))
+        if len(kinds) > 1 and may_have_lists(self.text):
             self.fold(services, tuple([_LITERAL_OIDS[literal.kind] for literal in self.literals]))
 
     def restore_literals(self, services: SqlServices, indexes: Container[int]) -> None:
@@ -204,11 +202,11 @@ class Source(msgspec.Struct, eq=False):
 
         Later executions of the same text start with these literals in place.
         """
-        places = count(self.absent_params) if self.folded is None else self.folded.slots
+        places = count() if self.folded is None else self.folded.slots
         kept = [
             literal for literal, index in zip(self.literals, places, strict=False) if index not in indexes
         ]
-        normalized = with_parameters(self.sql, self.absent_params + 1, kept)
+        normalized = with_parameters(self.sql, kept)
         if len(self.sql) <= NORMALIZED_CHARS:
             services.normalized.put(self.sql, normalized)
         self.unfold()
@@ -227,14 +225,8 @@ class Source(msgspec.Struct, eq=False):
         """Return the position in `text` of the `$n` that replaced literal number `index`, for use in an error."""
         if self.normalized is None:
             return 0
-        shift = 0
-        for number, literal in enumerate(self.normalized.literals):
-            position: int = literal.pos + shift
-            if number == index:
-                return position if self.folded is None else len(self.text) + position
-            width = len(str(self.normalized.first + number)) + 1
-            shift += width - (literal.end - literal.pos + 1)
-        return 0
+        position = self.normalized.normalized_position(self.literals[index].pos)
+        return position if self.folded is None else len(self.text) + position
 
 
 def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
@@ -249,7 +241,7 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
     if normalized is None:
         if shortcut := parse_shortcut(sql):
             return Source(*shortcut)
-        normalized = normalize(sql)
+        normalized = normalize(sql, services.lifting)
         if len(sql) <= NORMALIZED_CHARS:
             services.normalized.put(sql, normalized)
     source.lift(services, sql, normalized)
