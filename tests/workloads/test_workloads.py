@@ -292,7 +292,7 @@ def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.Monkey
     async def unchecked(*_: object) -> None:
         return None
 
-    monkeypatch.setattr("txndb.sql.executor.constraint_queue.check_children", unchecked)
+    monkeypatch.setattr("txndb.sql.executor.row_checks.check_children", unchecked)
     request = Request(workload="ddl", faults="none", nodes=3, seconds=3.0)
     assert "children" in run_seed(request, 1)[0].violation
 

@@ -24,7 +24,7 @@ from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
-from txndb.sql.executor import foreign_keys
+from txndb.sql.executor import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
 from txndb.sql.replication import epochs, sorting
 from txndb.sql.session.advisory import table as advisory
@@ -37,7 +37,8 @@ SMALL: Final = (
     Variant(write_set, "ENTRY_WRITES_MAX", 1),
     Variant(escalation, "RECORDS_MAX", 2),
     Variant(modify_table, "WRITTEN_ROWS_MAX", 2),
-    Variant(foreign_keys, "KEYS_AT_ONCE", 2),
+    Variant(child_search, "KEYS_AT_ONCE", 2),
+    Variant(pending_checks, "CHECKED_ROWS_MAX", 2),
     Variant(foreign_keys, "REMEMBERED_ROWS_MIN", 1),
     Variant(committer, "RENEWED_AFTER_US", 20_000),
     Variant(locking, "RUN_MIN", 2),

@@ -21,13 +21,14 @@ def keyed_columns(table: TableDesc) -> frozenset[int]:
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:
     """Return the positions of the columns that, when updated, require a constraint to be checked again.
 
-    For an index or a deferrable foreign key they include the primary key, because a deferred check finds rows by it.
+    They include the primary key if a later check may have to find the row by it, which applies to an index and to a
+    foreign key that is deferrable or has MATCH FULL.
     """
     if isinstance(constraint, IndexDesc) and constraint.where >= 0:
         return (*constraint.columns, constraint.where, *table.primary.columns)
     return (
         (*constraint.columns, *table.primary.columns)
-        if constraint.deferral or isinstance(constraint, IndexDesc)
+        if isinstance(constraint, IndexDesc) or constraint.deferral or constraint.match == "f"
         else constraint.columns
     )
 

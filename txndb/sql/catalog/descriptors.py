@@ -537,6 +537,9 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
                 return index
         return None
 
+    def referenced_columns(self, index: IndexDesc) -> tuple[int, ...]:
+        return index.columns
+
     def column(self, name: str) -> ColumnDesc | None:
         """Return the column with this name, which may be a hidden one, or None."""
         for column in self.columns:

@@ -10,7 +10,7 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.executor.constraint_queue import run_deferred_checks
+from txndb.sql.executor.pending_checks import run_deferred_checks
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading

@@ -1,256 +1,191 @@
-"""The constraint checks and foreign key actions that run at the end of a statement or of a transaction.
+"""Runs the constraint checks, referential actions and AFTER triggers that are due at the end of a statement.
 
-A statement's writers queue their row changes in its context. When the statement has written everything, each entry is
-processed in turn: DEFERRABLE unique constraints, the actions of foreign keys to the table, then its own foreign keys.
-Actions modify rows too, which adds to the queue. Deferred checks wait in the transaction.
+A statement queues its row changes and trigger calls in the order in which it writes the rows. Actions write rows too,
+which join the end of the queue. Deferred checks wait in the transaction (`pending_checks`).
+
+Invariant: the effect is that of handling one row at a time, in the order of the queue, as PostgreSQL does. A row's
+steps are the actions of the foreign keys to its table, and then its own constraints (`row_checks`).
+
+To save requests and scans, the queue is read in windows, and each window is cut into segments:
+
+| segment | how it runs |
+|---|---|
+| changes that cause no writes | They are checked as sets. After a violation they run row by row, to find the first. |
+| deletes from one table, whose order cannot be observed | Each action handles all of them at once. |
+| anything else | It runs row by row, with the locks and the children that a `Lookahead` has fetched together. |
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import chain, groupby
-from typing import Final
+from itertools import chain, groupby, islice
+from typing import Final, cast
 
-from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError
-from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
-from txndb.sql.bridge import bridged
-from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.inheritance import parents_of, reshaper
-from txndb.sql.executor.context import REQUEST_ROWS, ExecContext, RowChanges
+from txndb.sql.executor.context import ExecContext, QueueEntry, RowChanges
 from txndb.sql.executor.deferred import PendingCheck
-from txndb.sql.executor.exclusion import Exclusion
-from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
-from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.foreign_keys import RemovedKeys
+from txndb.sql.executor.lookahead import NO_LOOKAHEAD, Lookahead, in_sets, locked_keys, looking_ahead
+from txndb.sql.executor.pending_checks import VIOLATIONS, WINDOW_BYTES, run_pending
+from txndb.sql.executor.referential_actions import lock_removed_keys
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.spool import Spool
-from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
-from txndb.sql.executor.transactions import full_txn
-from txndb.sql.executor.triggers import fire_after_triggers, fire_deferred
-from txndb.sql.executor.writer import (
-    CHANGED_AT_ONCE,
-    in_turns,
-    is_assigned,
-    read_index_values,
-    txn_of,
-    unique_violation,
-)
-from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock
+from txndb.sql.executor.table_steps import KeySource, TableSteps
+from txndb.sql.executor.trigger_events import TriggerEvent
+from txndb.sql.executor.triggers import fire_queued
 
-JOINED_BYTES_MAX: Final = 8 * 1024 * 1024
+SEGMENTS_MAX: Final = 8
+"""A window with more segments runs row by row, because each segment would search for children anew."""
+ROW_WORK: Final = 16
+"""The cost of handling one row, counted in rows of an ordinary operator."""
+
+CHECKS: Final = 0
+ORDERED: Final = -1
+"""The kinds of segments. A segment of deletes has the id of their table as its kind."""
 
 
 async def run_after_checks(x: ExecContext) -> None:
     """Run the checks, foreign key actions and AFTER triggers that are due at the end of a statement."""
-    queue = x.changed
-    if queue is None:
-        return
-    position = 0
-    while position < len(queue):  # Actions append to the queue.
-        for changes, entry_count in _with_deletes_joined(chain.from_iterable(queue.pages(position))):
-            position += entry_count
-            await _follow(changes, x, changes.table.disabled_key_ids, position)
-            if (row_count := len(changes.old) + len(changes.new)) >= CHANGED_AT_ONCE:
-                await x.yield_to_loop(row_count)
-    x.changed = None
-    after = x.work.triggers
-    x.work.triggers = None
-    if after is not None and (after.rows or after.statements):
-        x = x.with_view(full_txn(txn_of(x)))  # even triggers that are not volatile see the statement's writes
-        await routines_of(x.env).entered(
-            x, partial(fire_after_triggers, after, x), [table for table, _ in after.transitions]
-        )
+    if x.changed is not None:
+        await _QueueRun(x.changed, x).run()
+        x.changed = x.work.triggers = None
 
 
-def _with_deletes_joined(entries: Iterable[RowChanges]) -> Iterator[tuple[RowChanges, int]]:
-    """Join neighboring deletes from one table, because the search for their children may scan a whole table.
+class _QueueRun:
+    """The processing of one statement's queue."""
 
-    Yield each result with the number of entries that it stands for.
-    """
-    joined: RowChanges | None = None
-    entry_count = 0
-    for changes in entries:
-        if joined is not None:
-            is_alike = not changes.new and changes.table is joined.table and changes.below == joined.below
-            if is_alike and joined.size_bytes() < JOINED_BYTES_MAX:
-                joined.old.extend(changes.old)
-                entry_count += 1
-                continue
-            yield joined, entry_count
-            joined = None
-        if changes.new:
-            yield changes, 1
-        else:
-            joined = changes._replace(old=list(changes.old))
-            entry_count = 1
-    if joined is not None:
-        yield joined, entry_count
+    def __init__(self, queue: Spool[QueueEntry], x: ExecContext) -> None:
+        self._queue = queue
+        self._x = x
+        self._position = 0
+        """The position in the queue of the current window."""
+        self._steps = TableSteps(x)
+        self._postponed = Spool(PendingCheck.size_bytes)
 
+    def __iter__(self) -> Iterator[int]:
+        """Yield the ids of the tables that a trigger must not alter, because the statement still uses them."""
+        if (triggers := self._x.work.triggers) is not None:
+            yield from (table_id for table_id, _ in triggers.captures)
+        yield from {entry.table.id: None for entry in chain.from_iterable(self._queue.pages(self._position))}
 
-async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int], later: int) -> None:
-    """Run the constraint checks and foreign key actions for one entry of the queue.
-
-    `disabled` has the foreign keys that are switched off in the table where the rows are stored. `later` is the
-    position in the queue at which the later changes begin.
-    """
-    table, old, new, below = changed
-    codec = table_codec(x.catalog, table)
-    if new and not table.strategy:
-        for index in codec.secondary:
-            if index.index.deferral or index.index.operators:
-                await _check_unique(codec, index, old, new, x)
-    if old and x.catalog.is_referenced(table.id) and (not new or is_assigned(keyed_columns(table), old, new)):
-        for reference in references_to(x.catalog, table):
-            if x.env.is_replica or reference.desc.id in disabled:
-                await reference.lock_removed_keys(old, new, x)
+    async def run(self) -> None:
+        x = self._x
+        while window := self._queue.window(self._position, WINDOW_BYTES):
+            if any(map(self._may_write, window)):
+                await routines_of(x.env).entered(x, partial(self._run_segments, window), self)
             else:
-                await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
-    if (
-        old
-        and table.ancestor_is_referenced
-        and table.parent_ids != (below,)
-        and (not new or is_assigned(keyed_columns(table), old, new))
-    ):
-        (parent,) = parents_of(x.catalog, table)
-        reshape = reshaper(table, parent)
-        await _follow(
-            RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x, disabled, later
-        )
-    if new and table.foreign_keys and not table.strategy and not x.env.is_replica:
-        await _check_own(codec, old, new, x, later)
+                await self._run_checks(cast(list[RowChanges], window))
+            self._position += len(window)
+        if self._postponed:
+            await run_pending(self._postponed, x)
 
+    def _may_write(self, entry: QueueEntry) -> bool:
+        if isinstance(entry, TriggerEvent):
+            return True
+        return bool(entry.old) and any(key.writes for key in self._steps.incoming_keys(entry))
 
-async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext, later: int) -> None:
-    """Check the table's own foreign keys, or queue the checks of those that are deferred."""
-    at_once = []
-    table = codec.table
-    for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
-        tested = tested_columns(table, desc)
-        if desc.id in table.disabled_key_ids or (old and not is_assigned(tested, old, new)):
-            continue
-        reference = reference_of(x.catalog, table, desc)
-        if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):
-            changed = (
-                row for i, row in enumerate(new) if not old or any(old[i][p] != row[p] for p in tested)
-            )
-            if keys := tuple(map(codec.key_of, changed)):
-                x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys), x.budget)
-        else:
-            at_once.append(reference)
-    if not at_once:
-        return
-    try:
-        await check_children(at_once, old, new, x)
-    except SqlError as error:
-        if error.code != SqlState.FOREIGN_KEY_VIOLATION:
-            raise
-        await check_children(at_once, *_current_versions(codec, old, new, x, later), x)
+    def _segment_kind(self, entry: QueueEntry) -> int:
+        if not self._may_write(entry):
+            return CHECKS
+        if isinstance(entry, RowChanges) and not entry.new and self._steps.deletes_commute(entry.table):
+            return entry.table.id
+        return ORDERED
 
-
-def _current_versions(
-    codec: TableCodec, old: Rows, new: Rows, x: ExecContext, later: int
-) -> tuple[Rows, Rows]:
-    """Apply the statement's later changes to `old` and `new`, because a cascade or a trigger may have fixed a row."""
-    rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
-    for change in chain.from_iterable(x.check_queue().pages(later)):
-        if change.table.id == codec.table.id:
-            gone = [rows.pop(codec.key_of(row), None) for row in change.old]
-            rows.update(
-                (codec.key_of(row), (was[0], row)) for was, row in zip(gone, change.new, strict=False) if was
-            )
-    left = sorted(rows.values(), key=lambda one: one[0])
-    return [old[at] for at, _ in left] if old else [], [row for _, row in left]
-
-
-async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Rows, x: ExecContext) -> None:
-    """Check a DEFERRABLE unique constraint (23505) or an EXCLUDE constraint, or queue the check if it is deferred."""
-    if old:
-        new = [
-            after
-            for before, after in zip(old, new, strict=True)
-            if any(before[p] is not after[p] for p in tested_columns(codec.table, index.index))
-        ]
-    if x.deferred.is_deferred(index.id, index.index.deferral):
-        keys = tuple(codec.key_of(row) for row in new)
-        x.deferred.waiting.append(PendingCheck(index.id, codec.table.id, keys), x.budget)
-        return
-    if index.index.operators:
-        await Exclusion(codec, index).check(new, x)
-        return
-    txn = full_txn(txn_of(x))
-    async for piece in in_turns(len(new)):
-        for i in piece:
-            if index.nulls_distinct and None in [new[i][p] for p in index.columns]:
-                continue
-            start = index.unique_key(new[i])
-            count = 0
-            async for batch in txn.scan(start, prefix_end(start), lock=Lock.SHARED, limit=2):
-                count += len(batch)
-            if count > 1:
-                raise unique_violation(codec, index.index, new[i], x.env)
-
-
-# --- the end of a transaction
-
-
-async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
-    """Run the deferred checks: all of them at the end of the transaction, or only those of `constraints`."""
-    deferred = x.deferred
-    before = deferred.waiting
-    deferred.waiting = Spool(PendingCheck.size_bytes)
-    if constraints is not None:
-        for check in before:
-            if check.constraint_id not in constraints:
-                deferred.waiting.append(check, x.budget)
-            await x.yield_to_loop(1)
-    for page in before.pages():
-        await _run_due(
-            [check for check in page if constraints is None or check.constraint_id in constraints], x
-        )
-
-
-async def _run_due(due: list[PendingCheck], x: ExecContext) -> None:
-    for triggers, some in groupby(due, key=lambda one: one.firing is not None):
-        if triggers:
-            firings = [check.firing for check in some if check.firing is not None]
-            await routines_of(x.env).entered(
-                x, partial(fire_deferred, x, firings), {one.table.id for one in firings}
-            )
-        else:
-            await _test_all(some, x)
-
-
-async def _test_all(due: Iterable[PendingCheck], x: ExecContext) -> None:
-    deferred = x.deferred
-    modes = deferred.of_all, deferred.said
-    deferred.of_all = False
-    deferred.said = {}
-    try:
-        for one in due:
-            await _test(one, x)
-            await x.yield_to_loop(REQUEST_ROWS + len(one.rows))
-    finally:
-        deferred.of_all, deferred.said = modes
-
-
-async def _test(one: PendingCheck, x: ExecContext) -> None:
-    table = x.catalog.by_id(one.table_id)
-    if not isinstance(table, TableDesc):
-        return
-    codec = table_codec(x.catalog, table)
-    for index in codec.secondary:
-        if index.id == one.constraint_id:
-            found = await full_txn(txn_of(x)).get(one.rows, Lock.SHARED)
-            rows = [codec.decode(value) for value in found if value is not None]
-            rows = await read_index_values(codec, full_txn(txn_of(x)), rows, Lock.SHARED)
-            await _check_unique(codec, index, [], rows, x)
-    for desc in table.foreign_keys:
-        if desc.id == one.constraint_id:
-            reference = reference_of(x.catalog, table, desc)
-            if one.gone:
-                gone = dict(zip(reference.key.unique_keys(one.gone), one.gone, strict=True))
-                await reference.check_unreferenced(gone, x)
+    async def _run_segments(self, window: list[QueueEntry]) -> None:
+        segments = [(ORDERED, window)]
+        if not _is_one_row(window):
+            groups = ((kind, list(entries)) for kind, entries in groupby(window, self._segment_kind))
+            if len(first_segments := list(islice(groups, SEGMENTS_MAX + 1))) <= SEGMENTS_MAX:
+                segments = first_segments
+        stamp = self._x.catalog.stamp
+        for kind, entries in segments:
+            if kind == ORDERED or self._x.catalog.stamp is not stamp:  # A trigger may have run DDL.
+                await self._run_in_order(entries)
+            elif kind == CHECKS:
+                await self._run_checks(cast(list[RowChanges], entries))
             else:
-                await reference.check_rows(one.rows, x)
+                await self._run_as_sets(cast(list[RowChanges], entries))
+
+    async def _run_checks(self, entries: list[RowChanges]) -> None:
+        """Run the steps of changes that cause no writes."""
+        if _is_one_row(entries):
+            await self._run_row(entries[0], NO_LOOKAHEAD)
+            return
+        deferred = self._x.deferred.waiting
+        deferred_count = len(deferred)
+        try:
+            await self._run_as_sets(entries)
+        except SqlError as error:
+            if error.code not in VIOLATIONS:
+                raise
+            deferred.truncate(deferred_count)
+            await self._run_in_order(entries)
+
+    async def _run_as_sets(self, entries: list[RowChanges]) -> None:
+        """Run each step for all rows together. Their order must not be observable."""
+        x = self._x
+        for key, removed in (await locked_keys(entries, self._steps, x)).items():
+            await key.apply(removed, [], x)
+        async for changes in in_sets(entries, x):
+            checks = self._steps.row_checks(changes.table)
+            for index in (*checks.exclusions, *checks.deferrable):
+                await checks.check_index(index, changes, x)
+            await checks.check_foreign_keys(changes, x)
+
+    async def _run_in_order(self, entries: Sequence[QueueEntry]) -> None:
+        x = self._x
+        changes = [entry for entry in entries if isinstance(entry, RowChanges)]
+        async with looking_ahead([] if _is_one_row(changes) else changes, self._steps, x) as lookahead:
+            for entry in entries:
+                if isinstance(entry, TriggerEvent):
+                    await fire_queued(entry, x)
+                    await x.yield_to_loop(ROW_WORK)
+                    continue
+                table, old, new, below = entry
+                for at in range(len(old or new)):
+                    await self._run_row(
+                        RowChanges(table, old[at : at + 1], new[at : at + 1], below), lookahead
+                    )
+                    await x.yield_to_loop(ROW_WORK)
+
+    async def _run_row(self, change: RowChanges, lookahead: Lookahead) -> None:
+        """Run the steps of one row."""
+        x = self._x
+        if not change.new:
+            await self._run_actions(change, lookahead)
+            return
+        checks = self._steps.row_checks(change.table)
+        for index in checks.exclusions:
+            if index.id not in lookahead.checked_index_ids:
+                await checks.check_index(index, change, x, self._postponed)
+        if change.old:
+            await self._run_actions(change, lookahead)
+        await checks.check_foreign_keys(change, x, self._postponed)
+        for index in checks.deferrable:
+            if index.id not in lookahead.checked_index_ids:
+                await checks.check_index(index, change, x, self._postponed)
+
+    async def _run_actions(self, change: RowChanges, lookahead: Lookahead) -> None:
+        x = self._x
+        stamp = x.catalog.stamp
+        removed_by_source: dict[KeySource, RemovedKeys] = {}
+        for key in self._steps.incoming_keys(change):
+            if x.catalog.stamp is not stamp:  # A trigger of an earlier action has run DDL.
+                same = [other for other in self._steps.incoming_keys(change) if other.id == key.id]
+                if not same:
+                    continue
+                (key,) = same
+            if (removed := removed_by_source.get(key.source)) is None:
+                removed = removed_by_source[key.source] = key.removed_keys(change)
+            if removed:
+                if (cache := lookahead.caches.get(key.action)) is None:
+                    await lock_removed_keys(removed, x)
+                await key.apply(removed, change.new, x, cache)
+
+
+def _is_one_row(entries: Sequence[QueueEntry]) -> bool:
+    if len(entries) != 1:
+        return False
+    (entry,) = entries
+    return isinstance(entry, RowChanges) and len(entry.old or entry.new) == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
 from txndb.datum import Datum
@@ -17,7 +18,7 @@ from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.stores import RowStore
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import PointTxn
-from txndb.sql.executor.trigger_events import AfterTriggers
+from txndb.sql.executor.trigger_events import TriggerEvent, TriggerState
 from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView
 from txndb.txn.buffer.key_set import KeySet
@@ -35,14 +36,19 @@ class RowChanges(NamedTuple):
     old: list[tuple[Datum, ...]]
     new: list[tuple[Datum, ...]]
     below: int = 0
-    """For a partition: the id of the ancestor table at which the checks of foreign keys to its ancestors stop.
+    """For a row that moves out of its partition: the id of the ancestor at which the foreign keys to ancestors stop.
 
-    It is set if another entry of the queue already covers that ancestor.
+    For the foreign keys to that table the row is updated, which another entry of the queue says.
     """
 
     def size_bytes(self) -> int:
         return rows_bytes(self.old) + rows_bytes(self.new)
 
+
+QueueEntry = RowChanges | TriggerEvent
+"""An entry of the queue that is processed at the end of a statement (`constraint_queue`)."""
+
+_entry_bytes = methodcaller("size_bytes")
 
 NOTHING_DEFERRED = Deferred()
 
@@ -91,8 +97,8 @@ class StatementState:
     """The microseconds that each subplan on a columnar copy took to produce its first row, by the subplan's number."""
 
     def __init__(self) -> None:
-        self.triggers: AfterTriggers | None = None
-        """The AFTER triggers that have yet to fire."""
+        self.triggers: TriggerState | None = None
+        """The transition tables, and what else the statement's triggers share."""
         self.watchers: Sequence[WriteWatcher] = ()
         """The running statements that must learn of this one's writes."""
         self.rows = 0
@@ -155,8 +161,8 @@ class ExecContext:
         self.unlocked: ReadView | None = None
         """The view through which the scans under the enclosing `LockRows` read the tables whose rows it will lock."""
         self.work = StatementState()
-        self.changed: Spool[RowChanges] | None = None
-        """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
+        self.changed: Spool[QueueEntry] | None = None
+        """The row changes to check and the triggers to fire at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred
         """The transaction's deferred checks."""
 
@@ -215,10 +221,10 @@ class ExecContext:
         """Return an empty set of keys, which spills if it outgrows the memory budget."""
         return KeySet(self.budget, self.env.process_id)
 
-    def check_queue(self) -> Spool[RowChanges]:
-        """Return the queue of row changes to check at the end of the statement, and create it if necessary."""
+    def check_queue(self) -> Spool[QueueEntry]:
+        """Return the queue that is processed at the end of the statement, and create it if necessary."""
         if self.changed is None:
-            self.changed = Spool(RowChanges.size_bytes)
+            self.changed = Spool(_entry_bytes)
         return self.changed
 
     async def yield_to_loop(self, rows: int) -> None:

@@ -11,7 +11,7 @@ from txndb.sql.executor.trigger_events import TriggerEvent
 
 
 class PendingCheck(NamedTuple):
-    """A check of a deferred constraint that has yet to run."""
+    """A check of a constraint, or a call of a constraint trigger, that has yet to run."""
 
     constraint_id: int
     table_id: int
@@ -23,11 +23,13 @@ class PendingCheck(NamedTuple):
     gone_from: int = 0
     """The id of the referenced table."""
     firing: TriggerEvent | None = None
-    """For a constraint trigger: the deferred trigger call (`routine_runtime.TriggerEvent`)."""
+    """For a constraint trigger: the deferred trigger call."""
+    orphans: tuple[Any, ...] = ()
+    """Earlier versions of child rows whose parents may be missing. No row may refer to such a parent any more."""
 
     def size_bytes(self) -> int:
         firing_bytes = 0 if self.firing is None else self.firing.size_bytes()
-        return getsizeof(self) + rows_bytes(self.rows) + rows_bytes(self.gone) + firing_bytes
+        return getsizeof(self) + sum(map(rows_bytes, (self.rows, self.gone, self.orphans))) + firing_bytes
 
 
 Mark = tuple[Spool[PendingCheck], int, bool | None, dict[int, bool]]

@@ -183,12 +183,10 @@ class Executable:
             return await bridged(self._run_whole(x))
         try:
             if self.calls:
-                made: tuple[int, Sequence[Row]] = await self.enter(
-                    x, partial(self._in_order, x, self.plan.changes_read)
-                )
+                made: tuple[int, Sequence[Row]] = await self.enter(x, partial(self._in_order, x))
             elif self.changes:
                 with hiding_writes(x):
-                    made = await self._in_order(x, len(self.changes))
+                    made = await self._in_order(x)
             else:
                 made = await self._run(x)
         finally:
@@ -207,11 +205,12 @@ class Executable:
         with hiding_writes(x), watching_writes(x):
             return await routines_of(x.env).entered(x, work, self.plan.relations)
 
-    async def _in_order(self, x: ExecContext, leading_count: int) -> tuple[int, Sequence[Row]]:
-        """Run the first `leading_count` data-modifying CTEs, then the main statement, and then the other CTEs.
+    async def _in_order(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
+        """Run the data-modifying CTEs that are read, then the main statement, and then the other CTEs.
 
-        PostgreSQL runs the CTEs that nothing reads last.
+        This is PostgreSQL's order, which the foreign key actions and AFTER triggers of their rows follow.
         """
+        leading_count = self.plan.changes_read
         for number, cte in self.changes[:leading_count]:
             _, x.working[number] = await cte.run(x)
         made = await self._run(x)

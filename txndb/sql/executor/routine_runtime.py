@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
 from txndb.datum import Datum
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import DeclaredType
@@ -32,7 +32,7 @@ class ActiveCalls(Protocol):
 class RoutineRuntime(RoutineCalls, Protocol):
     """The interface for calling user-defined functions and triggers. `routines.runtime.Routines` implements it."""
 
-    watchers: list[WrittenRows]
+    watchers: list[WriteWatcher]
 
     @property
     def call_stack(self) -> ActiveCalls: ...
@@ -40,7 +40,7 @@ class RoutineRuntime(RoutineCalls, Protocol):
         self,
         x: ExecContext,
         work: Callable[[], Coroutine[Any, Any, T]],
-        relations: Collection[int] | None = (),
+        relations: Iterable[int] | None = (),
     ) -> T: ...
     def fire(self, firing: TriggerEvent) -> Record | None: ...
     def holds(self, firing: TriggerEvent) -> bool: ...
@@ -61,3 +61,10 @@ def watching_writes(x: ExecContext) -> Iterator[WrittenRows]:
         yield written
     finally:
         watchers.remove(written)
+
+
+def written_rows(x: ExecContext) -> WrittenRows:
+    """Return the record of the innermost `watching_writes`."""
+    return next(
+        watcher for watcher in reversed(routines_of(x.env).watchers) if isinstance(watcher, WrittenRows)
+    )

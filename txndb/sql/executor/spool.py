@@ -84,6 +84,19 @@ class Spool(Generic[T]):
             position += len(page)
             yield page
 
+    def window(self, position: int, bytes_max: int) -> list[T]:
+        """Return the items from a position on, in whole pages, until they take `bytes_max` or there are no more."""
+        if position >= self._spilled_count:
+            return self._tail[position - self._spilled_count :]
+        items: list[T] = []
+        size_bytes = 0
+        for page in self.pages(position):
+            items += page
+            size_bytes += sum(map(self._size_of, page))
+            if size_bytes >= bytes_max:
+                break
+        return items
+
     def __iter__(self) -> Iterator[T]:
         for page in self.pages():
             yield from page

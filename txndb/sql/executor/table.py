@@ -105,6 +105,15 @@ class IndexCodec:
         """Encodes a row's indexed columns."""
         self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken, sharding=sharding)
         """Like `unique_key`, for many rows."""
+        self.referenced_columns = table.referenced_columns(index)
+        """The columns that a foreign key to this index refers to."""
+        self.referenced_keys = self.unique_keys
+        """Like `unique_keys`, but it reads `referenced_columns`, so the rows need no values in hidden columns."""
+        if self.referenced_columns != index.columns:
+            taken["positions"] = self.referenced_columns
+            self.referenced_keys = keys_encoder(
+                self.kinds, self.descending, self.prefix, **taken, sharding=sharding
+            )
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
         """The positions of the columns that determine a row's index entry."""

@@ -4,8 +4,8 @@
 |---|---|
 | BEFORE STATEMENT | once for each table and event, before the statement's first such change to the table |
 | BEFORE ROW, INSTEAD OF | before each row is written; it sees the rows written earlier |
-| AFTER ROW | at the end of the statement, after foreign keys, in the order of the rows; WHEN is evaluated at once |
-| AFTER STATEMENT | after the AFTER ROW triggers |
+| AFTER ROW | at the end of the statement, in turn with the row's foreign keys; WHEN is evaluated at once |
+| AFTER STATEMENT | after the AFTER ROW triggers, unless a foreign key action has queued it again by then |
 | deferred | at the end of the transaction |
 
 Triggers of the same kind fire in the order of their names. The session's `RoutineRuntime` runs their functions.
@@ -14,6 +14,7 @@ Triggers of the same kind fire in the order of their names. The session's `Routi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from typing import Final
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc, column_type
 from txndb.sql.catalog.rowtypes import as_fields
@@ -21,24 +22,33 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.routine_runtime import routines_of
-from txndb.sql.executor.sizes import value_bytes
-from txndb.sql.executor.spool import Spool
-from txndb.sql.executor.trigger_events import AfterTriggers, TriggerEvent
+from txndb.sql.executor.transactions import full_txn
+from txndb.sql.executor.trigger_events import TransitionCapture, TriggerEvent, TriggerState
+from txndb.sql.executor.writer import txn_of
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
 
+FOREIGN_KEY_TRIGGER_NAME: Final = "RI_ConstraintTrigger"
+"""PostgreSQL's triggers for foreign keys have names that begin with this, so triggers with lower names fire first."""
 
-async def fire_after_triggers(triggers: AfterTriggers, x: ExecContext) -> None:
-    """Fire or defer the triggers, at the end of the statement."""
-    for firing in triggers.rows:
-        trigger = firing.trigger
-        if x.deferred.is_deferred(trigger.id, trigger.deferral):
-            x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing), x.budget)
-            await x.yield_to_loop(1)
-        else:
-            routines_of(x.env).fire(firing)
-    for firing in triggers.statements.values():
+
+async def fire_queued(firing: TriggerEvent, x: ExecContext) -> None:
+    """Fire or defer an AFTER trigger that has reached the head of the statement's queue."""
+    trigger = firing.trigger
+    capture = firing.capture
+    if x.deferred.is_deferred(trigger.id, trigger.deferral):
+        x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing), x.budget)
+        return
+    if capture is not None:
+        if not trigger.for_each_row and capture.last_positions[trigger.id] != firing.position:
+            return
+        capture.is_closed |= bool(trigger.old_table or trigger.new_table)
+
+    async def fire() -> None:
         routines_of(x.env).fire(firing)
+
+    # Even a trigger that is not volatile sees the statement's writes.
+    await routines_of(x.env).entered(x.with_view(full_txn(txn_of(x))), fire)
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None:
@@ -72,10 +82,10 @@ class Triggers:
         self._event = event
         self._assigned = tuple(assigned)
         self._budget = x.budget
-        x.check_queue()  # so that the end-of-statement checks run
+        self._queue = x.check_queue()
         if x.work.triggers is None:
-            x.work.triggers = AfterTriggers()
-        self._after: AfterTriggers = x.work.triggers
+            x.work.triggers = TriggerState()
+        self._captures = x.work.triggers.captures
         states = ("A", "R" if x.env.is_replica else "O")
         self._all = [
             t
@@ -86,7 +96,9 @@ class Triggers:
             and (event != "UPDATE" or not t.columns or any(p in assigned for p in t.columns))
         ]
         self.before_rows = [t for t in self._all if t.for_each_row and t.timing != "AFTER"]
-        self._after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]
+        after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]
+        self._early_after_rows = [t for t in after_rows if t.name < FOREIGN_KEY_TRIGGER_NAME]
+        self._after_rows = [t for t in after_rows if t.name >= FOREIGN_KEY_TRIGGER_NAME]
         self._keeps_rows = named and any(t.old_table or t.new_table for t in table.triggers)
         columns = [column for column in table.columns if not column.hidden]
         self._positions = [column.position for column in columns]
@@ -102,17 +114,15 @@ class Triggers:
     def _record(self, row: Row | None) -> Record | None:
         return None if row is None else self._made([row[p] for p in self._positions])
 
-    def _transitions(self) -> tuple[Spool[Record], Spool[Record]] | None:
-        return self._after.transitions.get((self._table.id, self._event))
+    def _capture(self) -> TransitionCapture | None:
+        return self._captures.get((self._table.id, self._event))
 
     def _due(
         self, triggers: Iterable[TriggerDesc], new: Record | None, old: Record | None
     ) -> Iterator[TriggerEvent]:
-        new_rows, old_rows = self._transitions() or ((), ())
+        capture = self._capture()
         for trigger in triggers:
-            firing = TriggerEvent(
-                trigger, self._table, self._event, new, old, new_rows, old_rows, self._assigned
-            )
+            firing = TriggerEvent(trigger, self._table, self._event, new, old, capture, self._assigned)
             if trigger.when is None or self._routines.holds(firing):
                 yield firing
 
@@ -121,8 +131,8 @@ class Triggers:
 
     def begin(self) -> None:
         """Fire the BEFORE STATEMENT triggers, unless the statement has already done so."""
-        if (self._table.id, self._event) not in self._after.transitions:
-            self._after.transitions[self._table.id, self._event] = Spool(value_bytes), Spool(value_bytes)
+        if (capture := self._capture()) is None or capture.is_closed:
+            self._captures[self._table.id, self._event] = TransitionCapture()
             for firing in self._of_statement("BEFORE"):
                 self._routines.fire(firing)
 
@@ -150,17 +160,29 @@ class Triggers:
             cells[position] = value
         return tuple(cells)
 
+    def early_after(self, old: Row | None, new: Row | None) -> None:
+        """Queue the AFTER ROW triggers that precede the foreign keys of a row, which is about to be written."""
+        if self._early_after_rows:
+            for firing in self._due(self._early_after_rows, self._record(new), self._record(old)):
+                self._queue.append(firing, self._budget)
+
     def after(self, old: Row | None, new: Row | None) -> None:
-        """Queue the AFTER ROW triggers of a written row, and add it to the transition tables."""
-        if self._after_rows or self._keeps_rows:
-            records = self._record(new), self._record(old)
-            for firing in self._due(self._after_rows, *records):
-                self._after.rows.append(firing, self._budget)
-            for rows, record in zip(self._transitions() or (), records, strict=False):
-                if self._keeps_rows and record is not None:
-                    rows.append(record, self._budget)
+        """Queue the other AFTER ROW triggers of a written row, and add it to the transition tables."""
+        if not (self._after_rows or self._keeps_rows):
+            return
+        new_record = self._record(new)
+        old_record = self._record(old)
+        for firing in self._due(self._after_rows, new_record, old_record):
+            self._queue.append(firing, self._budget)
+        if self._keeps_rows and (capture := self._capture()) is not None:
+            if new_record is not None:
+                capture.new_rows.append(new_record, self._budget)
+            if old_record is not None:
+                capture.old_rows.append(old_record, self._budget)
 
     def end(self) -> None:
-        """Queue the AFTER STATEMENT triggers."""
+        """Queue the AFTER STATEMENT triggers. Their calls that are still in the queue will be skipped."""
         for firing in self._of_statement("AFTER"):
-            self._after.statements[firing.trigger.id, self._event] = firing
+            assert firing.capture is not None
+            position = firing.capture.last_positions[firing.trigger.id] = len(self._queue)
+            self._queue.append(firing._replace(position=position), self._budget)

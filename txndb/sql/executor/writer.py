@@ -194,12 +194,16 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row, env: EvalCon
     ).restrict_detail_to(table, index.columns)
 
 
+def is_referenced(catalog: Catalog, table: TableDesc) -> bool:
+    """Whether a foreign key refers to the table, or to a table of which it is a partition."""
+    return catalog.is_referenced(table.id) or table.ancestor_is_referenced
+
+
 def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
     """Whether changes to the table's rows need checks or foreign key actions at the end of the statement."""
     return bool(
         table.foreign_keys
-        or catalog.is_referenced(table.id)
-        or table.ancestor_is_referenced
+        or is_referenced(catalog, table)
         or any(index.deferral or index.operators for index in table.indexes)
     )
 
@@ -241,22 +245,24 @@ class RowWriter:
         """
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.published = published_writes(catalog, codec)
-        self.queues_after_checks = has_after_checks(catalog, codec.table)
-        self._checked_columns = _checked_columns(codec.table) if self.queues_after_checks else set()
+        self._is_referenced = is_referenced(catalog, codec.table)
+        self._has_after_checks = has_after_checks(catalog, codec.table)
+        self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else set()
 
-    def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
+    def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows, below: int = 0) -> None:
         """Count written rows, report them to publications and running statements, and queue their checks.
 
-        `new` is empty for a delete, and `old` for an insert. For an update the lists are parallel.
+        `new` is empty for a delete, and `old` for an insert. For an update the lists are parallel. `below` is the
+        field of `RowChanges`.
         """
         x.work.block.count_rows(self.codec.table.id, len(old), len(new))
         if self.published is not None:
             self.published.on_written(txn_of(x), old, new)
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
-        if self.queues_after_checks and (old or new):
+        if self._has_after_checks and (new or (old and self._is_referenced)):
             if not (old and new) or is_assigned(self._checked_columns, old, new):
-                x.check_queue().append(RowChanges(self.codec.table, old, new), x.budget)
+                x.check_queue().append(RowChanges(self.codec.table, old, new, below), x.budget)
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
         """Insert rows, or raise 23505 for a duplicate key.
@@ -356,8 +362,8 @@ class RowWriter:
                     new[i] = tuple(cells)
         return old, new
 
-    async def delete(self, rows: Rows, x: ExecContext) -> None:
-        """Delete rows and their index entries."""
+    async def delete(self, rows: Rows, x: ExecContext, *, below: int = 0) -> None:
+        """Delete rows and their index entries. A row that moves to another partition gives `RowChanges.below`."""
         txn = txn_of(x)
         rows = await read_index_values(self.codec, txn, rows)
         codec = self.codec
@@ -370,7 +376,7 @@ class RowWriter:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
                     txn.put_all({key: None for key, _ in _derived_writes(codec, rows[i])})
-        self.queue_after_checks(x, rows, [])
+        self.queue_after_checks(x, rows, [], below)
 
 
 def txn_of(x: ExecContext) -> PointTxn:

@@ -5,7 +5,7 @@ Each session has one `Routines` object, available as `env.routines`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -21,9 +21,8 @@ from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.parse.ast.routines import Do
@@ -54,7 +53,7 @@ class Routines:
 
     def __init__(self, session: Session) -> None:
         self.call_stack = CallStack(session)
-        self.watchers: list[WrittenRows] = []
+        self.watchers: list[WriteWatcher] = []
         """The snapshots of running statements. Each is told of rows that are written, so that it can hide
         those writes.
         """
@@ -69,7 +68,7 @@ class Routines:
         self,
         x: ExecContext,
         work: Callable[[], Coroutine[Any, Any, T]],
-        relations: Collection[int] | None = (),
+        relations: Iterable[int] | None = (),
     ) -> T:
         """Run `work`, which is a statement or part of one, with the call stack set up so that it may call functions.
 
@@ -237,7 +236,9 @@ class Routines:
         )
         level = "ROW" if trigger.for_each_row else "STATEMENT"
         timing = trigger.timing.replace("INSTEAD", "INSTEAD OF")
-        rows = (firing.new, firing.old, firing.new_rows, firing.old_rows)
+        capture = firing.capture
+        transition_tables = ((), ()) if capture is None else (capture.new_rows, capture.old_rows)
+        rows = (firing.new, firing.old, *transition_tables)
         self.trigger_depth += 1
         try:
             return self.call(call, (*rows, trigger.name, timing, level, firing.event, *constants), firing)

@@ -13,7 +13,7 @@ from txndb.errors import (
 )
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.executor.constraint_queue import run_deferred_checks
+from txndb.sql.executor.pending_checks import run_deferred_checks
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sqlstate import SqlState

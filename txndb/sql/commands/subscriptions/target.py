@@ -62,7 +62,7 @@ class Target:
         self.executable = self._plan(session, catalog)
         plan = self.executable.plan.root
         assert isinstance(plan, InsertPlan)
-        dml = CompiledDml(Builder(catalog.tracking(None), len(self.columns)), plan, row_at_a_time=False)
+        dml = CompiledDml(Builder(catalog.tracking(None), len(self.columns)), plan)
         self.root = dml.target
         self.router = dml.router
         self.with_defaults = stored_rows(self.executable)

@@ -31,7 +31,7 @@ from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.modify.state import ROW_WORK, RelationState
-from txndb.sql.executor.routine_runtime import routines_of, watching_writes
+from txndb.sql.executor.routine_runtime import routines_of, watching_writes, written_rows
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
 from txndb.sql.jobs.records import (
@@ -204,7 +204,7 @@ class TableWriter:
 
     def _state(self, stored_in: ResultRelation, event: str) -> RelationState:
         triggers = Triggers(self._x, stored_in.table, event, self._target.positions(stored_in), named=False)
-        return RelationState(stored_in, {event: triggers}, routines_of(self._x.env).watchers[-1])
+        return RelationState(stored_in, {event: triggers}, written_rows(self._x))
 
     async def _insert_one(self, row: Row) -> None:
         x = self._x

@@ -20,7 +20,7 @@ from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.modify.state import ModifyState
 from txndb.sql.executor.modify.statement import CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows, rebatched
-from txndb.sql.executor.routine_runtime import routines_of, watching_writes
+from txndb.sql.executor.routine_runtime import routines_of, watching_writes, written_rows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.statement_snapshot import hiding_writes
@@ -35,7 +35,7 @@ class ModifyTable:
     """A compiled DML statement. Running it returns the number of affected rows and the rows of RETURNING."""
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
-        self._dml = dml = CompiledDml(builder, plan, row_at_a_time)
+        self._dml = dml = CompiledDml(builder, plan)
         self.target = dml.target
         self._published = dml.target.writer.published
         self.row_at_a_time = row_at_a_time
@@ -144,7 +144,7 @@ class ModifyTable:
             routines.trigger_depth -= 1
 
     def _begin(self, x: ExecContext) -> ModifyState:
-        return ModifyState(self._dml, x, routines_of(x.env).watchers[-1])  # See `Executable.enter`.
+        return ModifyState(self._dml, x, written_rows(x))  # See `Executable.enter`.
 
     async def _modify_matches(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Update or delete rows that come from a join, or from several partitions or child tables, one table at a time.

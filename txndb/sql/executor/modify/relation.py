@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import groupby
 
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX
@@ -38,7 +39,7 @@ class ResultRelation:
     nothing here, because the two are the same. `routing.ChildRelation` overrides them for partitions and child tables.
     """
 
-    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+    def __init__(self, builder: Builder, plan: ModifyPlan) -> None:
         self.table = plan.table
         self.codec = table_codec(builder.catalog, plan.table)
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
@@ -47,8 +48,6 @@ class ResultRelation:
         self.writer = RowWriter(
             builder.catalog, self.codec, [position for position, _ in generated], builder.parents_of
         )
-        if row_at_a_time:
-            self.writer.queues_after_checks = False  # `ModifyState` queues the checks of all rows together
         self._unique = [self.codec.primary] if self.table.has_primary_key else []
         self._unique += self.writer.unique
         self._arbiters: list[IndexCodec] = []
@@ -205,10 +204,7 @@ class ResultRelation:
         txn = txn_of(x)
         codec = self.codec
         locked = await self._lock_unique_keys(rows, self._unique, txn, conflict)
-        results: Rows = []
-        inserted: Rows = []
-        old: Rows = []
-        updated: Rows = []
+        changes: list[tuple[Row | None, Row]] = []
         for row in rows:
             existing = await self._find_locked_conflict(row, txn, conflict, locked)
             if existing is None:
@@ -216,26 +212,24 @@ class ResultRelation:
                     if _current_value(key, txn, locked) is not None:
                         raise unique_violation(codec, index.index, row, x.env)
                 write_row(codec, txn, row)
-                inserted.append(stored := row)
+                stored = row
             elif not conflict.updates:
                 continue
             elif (new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)) is not None:
                 stored = await self.complete(new, x, "UPDATE")
                 (existing,) = await read_index_values(codec, txn, [existing])
                 await replace_rows(codec, x, [existing], [stored])
-                old.append(existing)
-                updated.append(stored)
             else:
                 continue
             if conflict.updates:
                 written.add(codec.key_of(stored))
-            results.append((*stored, existing is not None))
+            changes.append((existing, stored))
         if error is not None:
             raise error
-        # An inserted row may have taken the key that an updated row gave up, but is never updated itself.
-        self.writer.queue_after_checks(x, old, updated)
-        self.writer.queue_after_checks(x, [], inserted)
-        return results
+        for _, run in groupby(changes, key=lambda change: change[0] is None):
+            old, new_rows = zip(*run, strict=True)
+            self.writer.queue_after_checks(x, list(filter(None, old)), list(new_rows))
+        return [(*stored, existing is not None) for existing, stored in changes]
 
 
 def _current_value(key: bytes, txn: PointTxn, locked: dict[bytes, bytes | None]) -> bytes | None:

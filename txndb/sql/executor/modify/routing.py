@@ -26,10 +26,8 @@ from txndb.sqlstate import SqlState
 class ChildRelation(ResultRelation):
     """A table of the hierarchy that stores rows. It converts them to and from the root layout."""
 
-    def __init__(
-        self, builder: Builder, plan: InsertPlan, row_at_a_time: bool, root: TableDesc, layout: dict[int, int]
-    ) -> None:
-        super().__init__(builder, plan, row_at_a_time)
+    def __init__(self, builder: Builder, plan: InsertPlan, root: TableDesc, layout: dict[int, int]) -> None:
+        super().__init__(builder, plan)
         self._from_root = batch_project(Codegen(layout, builder.param_count), plan.from_root)
         self._to_root = reshaper(plan.table, root)
         self._out_of_bounds = dict(self.constraints.checks).get(PARTITION_CHECK)
@@ -58,13 +56,12 @@ class ChildRelation(ResultRelation):
 class TupleRouter:
     """Finds the partition or child table that stores each row of a DML statement. Each is compiled at first use."""
 
-    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+    def __init__(self, builder: Builder, plan: ModifyPlan) -> None:
         assert plan.inheritance is not None
         self._builder = builder
         self._plan = plan.inheritance
         self._layout = plan.layout
         self._width = plan.table.next_position
-        self._row_at_a_time = row_at_a_time
         self.table = self._plan.table
         self._children: dict[int, ChildRelation] = {}
         self._in_bounds = row_condition(Codegen(plan.layout, builder.param_count), (self._plan.condition,))
@@ -76,7 +73,7 @@ class TupleRouter:
     def child(self, table_id: int) -> ChildRelation:
         if table_id not in self._children:
             self._children[table_id] = ChildRelation(
-                self._builder, self._plan.children[table_id], self._row_at_a_time, self.table, self._layout
+                self._builder, self._plan.children[table_id], self.table, self._layout
             )
         return self._children[table_id]
 

@@ -23,10 +23,9 @@ from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.modify.relation import ResultRelation, affected_twice
 from txndb.sql.executor.modify.statement import EVENTS, CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.triggers import Triggers
-from txndb.sql.executor.writer import has_after_checks, txn_of
+from txndb.sql.executor.writer import is_referenced, txn_of
 from txndb.sqlstate import SqlState
 
 ROW_WORK: Final = 32
@@ -40,34 +39,32 @@ class RelationState:
         self.relation = relation
         self.triggers = triggers
         self._written = written
-        self.changes = {event: RowChanges(relation.table, [], []) for event in triggers}
 
     def is_own(self, row: Row) -> bool:
         """Return whether this statement has already written a row with the same primary key as `row`."""
         return not self.relation.is_view and self._written.is_own(self.relation.codec.key_of(row))
 
     async def insert(self, row: Row, x: ExecContext) -> None:
+        self.triggers["INSERT"].early_after(None, row)
         if not self.relation.is_view:
             await self.relation.writer.insert([row], x)
-        self.changes["INSERT"].new.append(row)
         self.triggers["INSERT"].after(None, row)
 
     async def update(self, old: Row, new: Row, x: ExecContext) -> None:
+        self.triggers["UPDATE"].early_after(old, new)
         if not self.relation.is_view:
             self._check_unmodified(old, "updated", x)
             await self.relation.writer.replace([old], [new], x)
-        self.changes["UPDATE"].old.append(old)
-        self.changes["UPDATE"].new.append(new)
         self.triggers["UPDATE"].after(old, new)
 
-    async def delete(self, old: Row, x: ExecContext) -> bool:
+    async def delete(self, old: Row, x: ExecContext, *, below: int = 0) -> bool:
         """Delete a row, unless a BEFORE trigger skips it; return whether it was deleted."""
         if self.triggers["DELETE"].before(old, None) is None:
             return False
+        self.triggers["DELETE"].early_after(old, None)
         if not self.relation.is_view:
             self._check_unmodified(old, "deleted", x)
-            await self.relation.writer.delete([old], x)
-        self.changes["DELETE"].old.append(old)
+            await self.relation.writer.delete([old], x, below=below)
         self.triggers["DELETE"].after(old, None)
         return True
 
@@ -102,10 +99,7 @@ class ModifyState:
             event: Triggers(x, table, event, dml.assigned, rows=is_plain) for event in dml.events
         }
         self._states = {dml.target: RelationState(dml.target, self._triggers, written)} if is_plain else {}
-        self._root_deletes, self._root_updates = RowChanges(table, [], []), RowChanges(table, [], [])
-        """The changes to a partitioned table as a whole, for the foreign keys that refer to it or to an ancestor."""
         self._result = DmlResult(dml, x)
-        self._unqueued_bytes = 0
         for triggers in self._triggers.values():
             triggers.begin()
 
@@ -224,21 +218,16 @@ class ModifyState:
                 raise FeatureNotSupportedError(
                     f'a row cannot move out of a partition of "{parent.name}", which a foreign key refers to'
                 )
-        if not await source.delete(old, x):
+        if not await source.delete(old, x, below=root_id):
             return source, None
         state, row = await self._prepare_insert(relation.to_root(new), "UPDATE")
-        if row is None:
-            self._record_root_change(relation.to_root(old), None)
-        else:
+        if row is not None:
             await state.insert(row, x)
+        root = self._dml.target.table
+        if is_referenced(x.catalog, root):
+            new_rows = [] if row is None else [state.relation.to_root(row)]
+            x.check_queue().append(RowChanges(root, [relation.to_root(old)], new_rows), x.budget)
         return state, row
-
-    def _record_root_change(self, old: Row, new: Row | None) -> None:
-        table = self._dml.target.table
-        if table.strategy and (self._x.catalog.is_referenced(table.id) or table.ancestor_is_referenced):
-            (self._root_deletes if new is None else self._root_updates).old.append(old)
-            if new is not None:
-                self._root_updates.new.append(new[: self._dml.width])
 
     def _finish_row(self, event: str, old: Row | None, new: Row | None) -> None:
         """Finish a written row: enforce WITH CHECK OPTION, add it to transition tables, count it and evaluate
@@ -255,35 +244,10 @@ class ModifyState:
                 )
         if dml.router is not None:
             self._triggers[event].after(old, new)
-            if old is not None:
-                self._record_root_change(old, new)
         self._result.add([new or old or ()])
-        self._unqueued_bytes += value_bytes(old) + value_bytes(new)
-        if self._unqueued_bytes > min(BATCH_BYTES, x.budget.write_buffer_bytes):
-            self._queue_checks()
-
-    def _queue_checks(self) -> None:
-        """Move the rows that were written so far to the queue of end-of-statement checks."""
-        x = self._x
-        root_id = 0 if self._dml.router is None else self._dml.target.table.id
-        _move_to_queue(self._root_deletes, x, below=0)
-        _move_to_queue(self._root_updates, x, below=0)
-        for state in self._states.values():
-            for changes in state.changes.values():
-                _move_to_queue(changes, x, below=root_id)
-        self._unqueued_bytes = 0
 
     def finish(self) -> tuple[int, Sequence[Row]]:
-        """Queue the end-of-statement checks and AFTER STATEMENT triggers; return the count and RETURNING's rows."""
-        self._queue_checks()
+        """Queue the AFTER STATEMENT triggers; return the count and RETURNING's rows."""
         for triggers in reversed(self._triggers.values()):
             triggers.end()
         return self._result.count, self._result.rows
-
-
-def _move_to_queue(changes: RowChanges, x: ExecContext, *, below: int) -> None:
-    table, old, new, _ = changes
-    if (old or new) and has_after_checks(x.catalog, table):
-        x.check_queue().append(RowChanges(table, list(old), list(new), below), x.budget)
-    old.clear()
-    new.clear()

@@ -45,16 +45,16 @@ class RowAction:
 class CompiledDml:
     """The parts of a DML statement. A part that the statement does not need is None or empty."""
 
-    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+    def __init__(self, builder: Builder, plan: ModifyPlan) -> None:
         params = builder.param_count
         self.width = plan.table.next_position
-        self.router = None if plan.inheritance is None else TupleRouter(builder, plan, row_at_a_time)
+        self.router = None if plan.inheritance is None else TupleRouter(builder, plan)
         own = plan
         if self.router is not None:  # the children check the constraints
             own = InsertPlan(
                 table=self.router.table, source=ConstantRows(layout={}, width=0, exprs=()), layout={}
             )
-        self.target = ResultRelation(builder, own, row_at_a_time)
+        self.target = ResultRelation(builder, own)
         """The table or view that the statement names."""
         self.is_merge = isinstance(plan, UpdatePlan) and bool(plan.actions)
         self.conflict: OnConflict | None = None
