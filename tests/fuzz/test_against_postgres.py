@@ -10,6 +10,7 @@ from typing import Final
 
 import pytest
 
+from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
 from tests.fuzz.differential.schema import Column, Table
@@ -55,6 +56,17 @@ def test_queries_match_postgresql_under_random_planner_settings(postgres_url: st
             if difference := PlanTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -> None:
+    counts: Counter[str] = Counter()
+    with closing(servers_by_seed(postgres_url, seeds(10)[::3])) as trials:
+        for seed, servers in trials:
+            if difference := GraphTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
 
 
 def test_fuzzer_renders_constants_as_sql_literals_or_as_bind_parameters() -> None:

@@ -10,12 +10,22 @@ import sys
 from collections import Counter
 from contextlib import ExitStack, closing
 
+from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.servers import servers_by_seed
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
 from tests.support.fuzz.budget import parse_seeds
 from tests.support.postgres.server import temporary_postgres
+
+
+def _kinds_of_trial(options: argparse.Namespace) -> tuple[type[Trial], ...]:
+    if options.plans:
+        return (PlanTrial,)
+    if options.graphs:
+        return (GraphTrial,)
+    # The graphs rely on the order of the primary key, which a hash-sharded index does not have.
+    return (Trial,) if options.sharded else (Trial, GraphTrial)
 
 
 def main() -> int:
@@ -28,11 +38,15 @@ def main() -> int:
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
     )
-    parser.add_argument(
+    only = parser.add_mutually_exclusive_group()
+    only.add_argument(
         "--plans", action="store_true", help="generate joins and subqueries over indexed tables"
     )
+    only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     options = parser.parse_args()
+    if options.graphs and options.sharded:
+        parser.error("--graphs cannot be used with --sharded")
     counts: Counter[str] = Counter()
     different = []
     with ExitStack() as stack:
@@ -40,9 +54,11 @@ def main() -> int:
         trials = stack.enter_context(closing(servers_by_seed(postgres_url, options.seeds, options.txndb)))
         for seed, servers in trials:
             servers.sharded = options.sharded
-            if difference := (PlanTrial if options.plans else Trial)(servers, seed, counts).run():
-                different.append(seed)
-                print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
+            for kind in _kinds_of_trial(options):
+                if difference := kind(servers, seed, counts).run():
+                    different.append(seed)
+                    print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
+                    break
     for kind, count in counts.most_common():
         print(f"{count:8} {kind}")
     print(f"{len(different)} of {len(options.seeds)} seeds differ: {different}")

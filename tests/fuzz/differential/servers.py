@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 
-from tests.fuzz.differential.tree import Node, Statement
+from tests.fuzz.differential.tree import POSTGRES, Node, Statement
 from tests.fuzz.differential.values import FAMILIES
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
@@ -24,6 +24,7 @@ from txndb.tools.localcluster import LocalCluster
 SAME: Final = "same"
 FAILED: Final = "failed on both"
 EXCLUDED: Final = "excluded"
+ALONE: Final = "ran on one server"
 RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
 """The SQLSTATE classes of errors that depend on the data, such as a constraint violation or an overflow.
 
@@ -37,6 +38,11 @@ MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
 # pattern is matched against the statement's first word, followed by the SQLSTATE and message of the error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
 STABLE_IN_POSTGRES: Final = "PostgreSQL marks a function STABLE that is immutable in txndb"
+REWRITTEN_ROW: Final = (
+    "PostgreSQL checks the unchanged keys of a row that is written again, in the midst of a cascade"
+)
+REWRITTEN: Final = "01T"
+"""With a table's name, the SQLSTATE of a notice that a trigger sends if the transaction writes a row of it again."""
 _DEFERRABLE_ARBITER: Final = {
     "a deferrable arbiter is rejected at another time": r"INSERT 55000 ON CONFLICT does not"
 }
@@ -72,6 +78,8 @@ class Reply:
     tag: str = ""
     types: tuple[int, ...] = ()
     rows: tuple[tuple[str | None, ...], ...] = ()
+    notices: frozenset[str] = frozenset()
+    """The SQLSTATEs of the notices that a failed statement sent."""
 
     def __str__(self) -> str:
         return f"{self.error} {self.message}" if self.error else f"{self.tag} {self.types} {list(self.rows)}"
@@ -81,7 +89,7 @@ class Reply:
 class Verdict:
     """The result of comparing PostgreSQL's reply to a statement (`expected`) with txndb's (`actual`).
 
-    `kind` is SAME, FAILED (both servers raised an equivalent error), EXCLUDED (a known difference applies), or a
+    `kind` is SAME, FAILED (both servers raised an equivalent error), EXCLUDED (a known difference applies), ALONE, or a
     description of the difference.
     """
 
@@ -93,7 +101,7 @@ class Verdict:
 
     @property
     def differs(self) -> bool:
-        return self.kind not in (SAME, FAILED, EXCLUDED)
+        return self.kind not in (SAME, FAILED, EXCLUDED, ALONE)
 
 
 def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
@@ -156,7 +164,11 @@ class Session:
         for answer in outcome.answers:
             if answer.kind == "FATAL_ERROR":
                 context = re.findall("(?:DETAIL|CONTEXT): .*", self.client.connection.get_error_message())
-                return Reply(answer.error[0] or "08006", " ".join([outcome.message, *context]))
+                return Reply(
+                    answer.error[0] or "08006",
+                    " ".join([outcome.message, *context]),
+                    notices=frozenset(code for _, code in outcome.notices),
+                )
         last = outcome.answers[-1]
         return Reply("", "", last.tag, tuple(column.type_oid for column in last.columns), last.rows)
 
@@ -223,6 +235,8 @@ class Servers:
         A statement that is excluded from the comparison leaves both databases unchanged.
         """
         text, params = statement.written()
+        if statement.only_on:
+            return self._run_alone(statement)
         if text.startswith(_TRANSACTION_CONTROL):
             expected = self.postgres.send(text)
             if reason := exclusion(BY_POSTGRES, text, expected):
@@ -256,6 +270,13 @@ class Servers:
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 
+    def _run_alone(self, statement: Statement) -> Verdict:
+        session = self.postgres if statement.only_on == POSTGRES else self.txndb
+        with session.steered(statement.steering):
+            reply = session.attempt(*statement.written())
+        is_allowed = not reply.error or reply.error.startswith(RUNTIME_ERRORS)
+        return Verdict(ALONE if is_allowed else f"{reply.error} on {statement.only_on} alone", Reply(), reply)
+
     def _artifact(self, statement: Statement, expected: Reply, undo: str) -> str:
         """Return why a statement should not be compared, if it failed on PostgreSQL only because of a known quirk.
 
@@ -265,6 +286,9 @@ class Servers:
         text = statement.written()[0]
         if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
             return "PostgreSQL drops an index to change the type of a column"
+        table = re.match(r'23503 insert or update on table "(\w\w)', str(expected))
+        if table and REWRITTEN + table[1].upper() in expected.notices:
+            return REWRITTEN_ROW
         if statement.reads_only and "value for domain" in expected.message and not _DOMAINS.search(text):
             return "PostgreSQL gives an array literal the domain of the column that it is compared with"
         if text.startswith("UPDATE") and (

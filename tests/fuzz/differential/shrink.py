@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from tests.fuzz.differential.tree import CLAUSE, NOTHING, Constant, Node, Statement
+from tests.fuzz.differential.tree import CLAUSE, NOTHING, POSTGRES, Constant, Node, Statement
 from tests.fuzz.differential.values import FAMILIES
 
 Script = Sequence[Statement]
@@ -38,13 +38,18 @@ def _without_column(node: Node, name: str) -> Node:
 
 
 def _fewer_statements(script: Script, fails: Fails) -> Script:
-    """Remove consecutive statements, largest groups first, as long as the script's last statement still fails."""
+    """Remove consecutive statements, largest groups first, as long as the script's last statement still fails.
+
+    Those for PostgreSQL alone stay, because they make its results predictable.
+    """
     *earlier, last = script
     length = len(earlier)
     while length:
         for end in range(len(earlier), 0, -length):
-            rest = [*earlier[: max(end - length, 0)], *earlier[end:]]
-            if fails([*rest, last]):
+            start = max(end - length, 0)
+            kept = [statement for statement in earlier[start:end] if statement.only_on == POSTGRES]
+            rest = [*earlier[:start], *kept, *earlier[end:]]
+            if rest != earlier and fails([*rest, last]):
                 earlier = rest
         length //= 2
     return [*earlier, last]

@@ -9,6 +9,8 @@ from typing import Final
 
 CLAUSE: Final = "clause"
 """The `Node.kind` of an optional SQL fragment, which may be deleted when a failing statement is minimized."""
+POSTGRES: Final = "postgres"
+TXNDB: Final = "txndb"
 _NUMBER: Final = {"int": re.compile(r"-?\d+"), "numeric": re.compile(r"-?\d+\.\d+")}
 
 
@@ -109,6 +111,8 @@ class Statement:
     """
     steering: tuple[tuple[str, str], ...] = ()
     """The settings, as (name, value), to apply on txndb for this statement only, so that it gets a different plan."""
+    only_on: str = ""
+    """POSTGRES or TXNDB, if only that server gets the statement. It may fail there only because of the data."""
 
     def written(self) -> tuple[str, tuple[str | None, ...]]:
         """Return the SQL and its parameters."""
@@ -121,4 +125,5 @@ class Statement:
             "".join(f"SET {name} = '{value}'; " for name, value in self.steering)
             + f"{text};"
             + (f"  -- parameters: {list(params)}" if params else "")
+            + (f"  -- only on {self.only_on}" if self.only_on else "")
         )
