@@ -234,8 +234,16 @@ def world_with_meddling_trigger(children):
     return world
 
 
-def test_on_update_cascade_fails_instead_of_updating_a_child_row_twice_after_a_trigger_changed_it():
+def test_on_update_cascade_updates_a_child_row_once_although_a_trigger_changes_it():
     world = world_with_meddling_trigger(children=2)
+    world.at(1, "UPDATE parent SET k = k - 1")
+    assert world.at(1, "SELECT * FROM child ORDER BY k") == [(1, 2, 0), (2, 1, 1)]
+
+
+@pytest.mark.parametrize("children", [2, 3000])
+def test_on_update_cascade_fails_if_a_trigger_changes_a_later_child_of_the_same_parent(children):
+    world = world_with_meddling_trigger(children)
+    world.at(1, f"UPDATE child SET p = 3 WHERE k = {children}")
     with pytest.raises(SqlError, match="already modified"):
         world.at(1, "UPDATE parent SET k = k - 1")
 

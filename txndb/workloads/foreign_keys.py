@@ -1,9 +1,9 @@
 """Tests foreign keys under concurrent writes and DDL: no child row may ever be seen without its parent.
 
-The `ddl` workload runs this alongside its own tables. Parents are inserted and deleted, and children are inserted for
-random parents. Sometimes one transaction drops the constraint and recreates it with different options, such as ON
-DELETE CASCADE. Some transactions disable the constraint's checks, but still leave the data consistent. Some readers
-export their snapshot, and a transaction that imports it must see the same rows.
+The `ddl` workload runs this alongside its own tables. Parents are inserted, deleted and renumbered, and children are
+inserted for random parents. Sometimes one transaction drops the constraint and recreates it with different options,
+such as ON DELETE CASCADE. Some transactions disable the constraint's checks, but still leave the data consistent. Some
+readers export their snapshot, and a transaction that imports it must see the same rows.
 """
 
 from __future__ import annotations
@@ -26,6 +26,9 @@ _CHANGES: Final = (
     "INSERT INTO children VALUES ($2, $1)",
     "UPDATE children SET p = $1 WHERE k = $2 - 3",
     "DELETE FROM parents WHERE k = $1",
+    "INSERT INTO parents SELECT generate_series($1::int, 3) ON CONFLICT DO NOTHING",
+    "DELETE FROM parents WHERE k % 2 = $1::int % 2",
+    "UPDATE parents SET k = k - 1 WHERE k > $1",
 )
 _UNCHECKED: Final = (
     (
@@ -41,7 +44,13 @@ _SWITCHES: Final = (
     (("ALTER TABLE parents DISABLE TRIGGER ALL",), ("ALTER TABLE parents ENABLE TRIGGER ALL",)),
 )
 _UNCHECKED_SHARE: Final = 0.15
-_ACTIONS: Final = ("", "ON DELETE CASCADE", "ON DELETE SET NULL", "DEFERRABLE INITIALLY DEFERRED")
+_ACTIONS: Final = (
+    "",
+    "ON DELETE CASCADE ON UPDATE CASCADE",
+    "ON DELETE SET NULL ON UPDATE SET NULL",
+    "ON DELETE SET DEFAULT ON UPDATE CASCADE",
+    "DEFERRABLE INITIALLY DEFERRED",
+)
 _RECREATE_SHARE: Final = 0.1
 _SNAPSHOT: Final = "BEGIN READ ONLY"
 _SLOW: Final = 0.5
@@ -70,7 +79,7 @@ class ForeignKeyTables:
         await client.single("CREATE INDEX children_p ON children (p)")
 
     async def change(self, client: SqlClient) -> None:
-        """Insert a row, delete a parent, reparent a child, or recreate the constraint."""
+        """Insert rows, delete parents, shift their keys, reparent a child, or recreate the constraint."""
         if self._exported is not None and not client.locking:
             await self._import(client)
         if self.rng.random() < _RECREATE_SHARE:
@@ -108,7 +117,7 @@ class ForeignKeyTables:
                 else:
                     await client.single(sql, values, writes=True)
             except TxndbError as error:
-                if error.code not in (_VIOLATED, _CHECKS_PENDING):
+                if error.code not in (_VIOLATED, _CHECKS_PENDING, SqlState.UNIQUE_VIOLATION):
                     raise
 
         await client.operation("kin", None, values, perform)

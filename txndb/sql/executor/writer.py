@@ -208,15 +208,19 @@ def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
     )
 
 
-def _checked_columns(table: TableDesc) -> set[int]:
-    """Return the columns of which an UPDATE must assign one in order to need any end-of-statement check."""
-    columns = {*table.primary.columns, *keyed_columns(table)}
+def _checked_columns(table: TableDesc) -> tuple[set[int], set[int]]:
+    """Return the columns of which an UPDATE must assign one in order to need any end-of-statement check.
+
+    Those of the second set need no check if they become NULL.
+    """
+    always = {*table.primary.columns, *keyed_columns(table)}
+    unless_null: set[int] = set()
     for foreign_key in table.foreign_keys:
-        columns.update(tested_columns(table, foreign_key))
+        (always if foreign_key.match == "f" else unless_null).update(foreign_key.columns)
     for index in table.indexes:
         if index.deferral or index.operators:
-            columns.update(tested_columns(table, index))
-    return columns
+            always.update(tested_columns(table, index))
+    return always, unless_null - always
 
 
 def is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
@@ -247,7 +251,7 @@ class RowWriter:
         self.published = published_writes(catalog, codec)
         self._is_referenced = is_referenced(catalog, codec.table)
         self._has_after_checks = has_after_checks(catalog, codec.table)
-        self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else set()
+        self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else (set(), set())
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows, below: int = 0) -> None:
         """Count written rows, report them to publications and running statements, and queue their checks.
@@ -261,8 +265,18 @@ class RowWriter:
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
         if self._has_after_checks and (new or (old and self._is_referenced)):
-            if not (old and new) or is_assigned(self._checked_columns, old, new):
+            if not (old and new) or self._needs_check(old, new):
                 x.check_queue().append(RowChanges(self.codec.table, old, new, below), x.budget)
+
+    def _needs_check(self, old: Rows, new: Rows) -> bool:
+        always, unless_null = self._checked_columns
+        if is_assigned(always, old, new):
+            return True
+        for position in unless_null:
+            for before, after in zip(old, new, strict=True):
+                if after[position] is not before[position] and after[position] is not None:
+                    return True
+        return False
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
         """Insert rows, or raise 23505 for a duplicate key.
