@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.13.1"
+RELEASE: Final = "0.14.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 13
+BINARY_VERSION: Final = 14
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -154,3 +154,6 @@ class Since:
     """Publications, replication slots and subscriptions, and the requests that read changes (rule X18)."""
     LTREE: Final = 13
     """The extension ltree, with columns and indexes of its types."""
+
+    COLLATED_REFERENCES: Final = 14
+    """A foreign key may use a unique index that gives a column another collation."""

@@ -27,6 +27,7 @@ RELEASES = {
     10: "a76a5f56",
     11: "a7836d99",
     12: "2ad77b84",
+    13: "02d59365",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 

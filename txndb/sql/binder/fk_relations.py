@@ -15,7 +15,8 @@ from txndb.sql.catalog.snapshot import Catalog
 
 def keyed_columns(table: TableDesc) -> frozenset[int]:
     """Return the columns that a foreign key may reference, which are those of unique indexes."""
-    return frozenset(position for index in table.named_indexes if index.unique for position in index.columns)
+    indexes = (index for index in table.named_indexes if index.unique)
+    return frozenset(position for index in indexes for position in table.referenced_columns(index))
 
 
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:

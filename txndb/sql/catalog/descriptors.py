@@ -32,7 +32,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
+from txndb.sql.catalog.definitions import Definition, Node, decode_definition, encode_definition, node
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
@@ -530,15 +530,40 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         return replace(self, checks=checks, foreign_keys=keys)
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
-        """The unique index over exactly these columns, which a foreign key to them needs."""
+        """Return the unique index over exactly these columns, which a foreign key to them needs.
+
+        An index that gives a column another collation serves only if there is no other.
+        """
         wanted = set(positions)
-        for index in self.named_indexes:
-            if index.unique and index.valid and index.where < 0 and set(index.columns) == wanted:
+        usable = [index for index in self.named_indexes if index.unique and index.valid and index.where < 0]
+        for index in usable:
+            if set(index.columns) == wanted:
+                return index
+        for index in usable:
+            if sorted(self.referenced_columns(index)) == sorted(wanted):
                 return index
         return None
 
     def referenced_columns(self, index: IndexDesc) -> tuple[int, ...]:
-        return index.columns
+        """Return the columns that a foreign key to a unique index refers to.
+
+        A key such as `name COLLATE "sv-x-icu"` is a hidden column. It stands for `name` if both collations are
+        deterministic, because the same values are then equal.
+        """
+        positions = []
+        for key in map(self.column_at, index.columns):
+            column = self.collated_column(key)
+            if column is None or any(column_type(side).is_nondeterministic for side in (key, column)):
+                column = key
+            positions.append(column.position)
+        return tuple(positions)
+
+    def collated_column(self, key: ColumnDesc) -> ColumnDesc | None:
+        """If a hidden column holds another column with a COLLATE clause, return that other column."""
+        match key.generated.tree if key.hidden and key.generated else None:
+            case Node(kind="collate", fields=(Node(kind="column", fields=(_, _, int(position), *_)), *_)):
+                return self.column_at(position)
+        return None
 
     def column(self, name: str) -> ColumnDesc | None:
         """Return the column with this name, which may be a hidden one, or None."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
+from txndb.versions import Since
 
 ACTIONS: Final = {
     None: "a",
@@ -51,6 +52,9 @@ async def add_foreign_key(
     if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
         raise denied(parent)
     _check_columns(parent, node, name, columns, referenced)
+    index = parent.referenced_index([column.position for column in referenced])
+    if index is not None and parent.referenced_columns(index) != index.columns:
+        c.needs("foreign keys to indexes with a COLLATE clause", node.pos, Since.COLLATED_REFERENCES)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
     for position in deleted:
         if position not in [column.position for column in columns]:
@@ -166,6 +170,7 @@ def _check_columns(
             SqlState.INVALID_FOREIGN_KEY, "foreign key referenced-columns list must not contain duplicates"
         )
     if node.referenced and parent.referenced_index(positions) is None:
+        _refuse_other_equality(parent, positions, node.pos)
         deferrable = any(index.deferral and set(index.columns) == set(positions) for index in parent.indexes)
         if deferrable:
             message = f'cannot use a deferrable unique constraint for referenced table "{parent.name}"'
@@ -188,9 +193,26 @@ def _check_columns(
             )
 
 
+def _refuse_other_equality(parent: TableDesc, positions: Collection[int], text_position: int) -> None:
+    """Raise 0A000 if a unique index has these columns, but a nondeterministic collation makes it compare otherwise."""
+    for index in parent.indexes:
+        keys = map(parent.column_at, index.columns)
+        columns = {(parent.collated_column(key) or key).position for key in keys}
+        if index.unique and index.valid and index.where < 0 and columns == set(positions):
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                f'a foreign key cannot use index "{index.name}", which does not consider the same values equal '
+                "as its columns do",
+                hint="Add a unique index without a COLLATE clause.",
+                position=text_position,
+            )
+
+
 def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
-    """Raise 42804 if the foreign key's columns can no longer be compared."""
+    """Raise 42804 if the foreign key's columns can no longer be compared, or 0A000 if its index no longer fits."""
     parent = table_of(c.catalog, key.table_id)
+    if parent.referenced_index(key.referenced) is None:
+        _refuse_other_equality(parent, key.referenced, 0)
     for ours, theirs in zip(key.columns, key.referenced, strict=True):
         _must_compare(key.name, table.column_at(ours), parent.column_at(theirs), 0)
 

@@ -39,5 +39,5 @@ def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Datum]) 
     assert index is not None
     codec = table_codec(catalog, table)
     index_codec = codec.index_codec(index.id)
-    key = index_codec.unique_key([row.get(position) for position in range(codec.width)])
+    (key,) = index_codec.referenced_keys([[row.get(position) for position in range(codec.width)]])
     return StoredKey(codec, index_codec, key)

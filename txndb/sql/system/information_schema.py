@@ -334,7 +334,8 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
         parent = view.catalog.by_id(key.table_id)
         if key.name == name and isinstance(parent, TableDesc):
             index = parent.referenced_index(key.referenced)
-            return [None if index is None else index.columns.index(p) + 1 for p in key.referenced]
+            columns = () if index is None else parent.referenced_columns(index)
+            return [columns.index(p) + 1 if columns else None for p in key.referenced]
     return []
 
 

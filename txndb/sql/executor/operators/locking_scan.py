@@ -68,10 +68,10 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
     def existence_keys(values: Sequence[bytes | None]) -> list[bytes]:
         rows = [decode(value) for value in values if value is not None]
         return [
-            existence_key_of(index.unique_key(row))
+            existence_key_of(index.referenced_keys([row])[0])
             for index, reshape in keys
             for row in map(reshape, rows)
-            if None not in [row[position] for position in index.columns]
+            if None not in [row[position] for position in index.referenced_columns]
         ]
 
     return existence_keys if keys else None
