@@ -10,6 +10,7 @@ import msgspec
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
+from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.commands.concurrent_index import ddl_context
@@ -31,7 +32,6 @@ from txndb.sql.session.settings import (
     display_name,
     warn_if_misleading,
 )
-from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
@@ -61,11 +61,7 @@ async def _set(session: Session, block: Block | None, name: str, value: str | No
 
 
 def _set_value(node: ast.SetParameter) -> str | None:
-    if not node.values:
-        return None
-    if node.name == "search_path":
-        return ", ".join(quote_ident(v) for v in node.values)
-    return ", ".join(node.values)
+    return setting_text(node.name, node.values) if node.values else None
 
 
 async def reset_setting(

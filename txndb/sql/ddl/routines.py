@@ -14,6 +14,7 @@ from txndb.sql.binder.overloads import is_determined, visible_functions
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
+from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.signatures import argument_type, signature_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_argument_default, define_body
@@ -46,7 +47,6 @@ from txndb.sql.parse.ast.routines import (
 )
 from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
 from txndb.sql.types.representations import ValueKind
-from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
 
 ARGUMENTS_MAX: Final = 100
@@ -188,7 +188,7 @@ def _settings(
     if values is None:
         settings[name] = c.info.parameters.show(name)
     else:
-        settings[name] = ", ".join(map(quote_ident, values) if name == "search_path" else values)
+        settings[name] = setting_text(name, values)
     with routines_of(c.env).call_stack.settings([(name, settings[name])]):  # raises for an invalid setting
         return tuple(settings.items())
 

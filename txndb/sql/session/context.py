@@ -34,6 +34,7 @@ from txndb.sql.session.api import Notice
 from txndb.sql.session.block import WEAK_LEVELS, Block, reading
 from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
+from txndb.sql.session.search_path import SearchPath
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
@@ -68,7 +69,8 @@ class SessionContext:
         self.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
-        self.identity = Identity(role, self.functions, settings)
+        self.search_path = SearchPath(self.functions, lambda text: self.locks.warn(text))
+        self.identity = Identity(role, self.functions, settings, self.search_path)
         settings.permit = self.identity.permit
         self.env = SessionEvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
@@ -130,6 +132,8 @@ class SessionContext:
             tracking = self._tracking_catalog = catalog.tracking(read_set)
         self.functions.catalog = tracking
         catalog.name_types()
+        if self.search_path.folded:
+            self.search_path.follow(tracking)
         return tracking
 
     @asynccontextmanager
@@ -164,7 +168,6 @@ class SessionContext:
         self.env.hnsw_ef_search = int(settings.get("hnsw.ef_search"))
         self.env.ivfflat_probes = int(settings.get("ivfflat.probes"))
         self.info.application_name = settings.get("application_name")
-        self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(
         self, block: Block, catalog: Catalog, params: Sequence[Datum], *, reuse: bool = False

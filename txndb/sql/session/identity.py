@@ -16,6 +16,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.sql.catalog.descriptors import RoleDesc, plain_role
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.session.search_path import SearchPath
 from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
 from txndb.sqlstate import SqlState
 
@@ -23,13 +24,15 @@ from txndb.sqlstate import SqlState
 class Identity:
     """The roles of one session. It keeps the session's `SessionInfo` up to date."""
 
-    def __init__(self, login: RoleDesc, functions: CatalogContext, settings: Settings) -> None:
+    def __init__(
+        self, login: RoleDesc, functions: CatalogContext, settings: Settings, search_path: SearchPath
+    ) -> None:
         self.login = self.session_user = self.outer_user = login
         self._functions = functions
         self._settings = settings
         self._permitted: dict[tuple[str, str], RoleDesc] = {}
         self._acting_role: RoleDesc | None = None
-        self._search_path: list[str] = []
+        self._search_path = search_path
 
     def permit(self, key: str, value: str | None) -> None:
         """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
@@ -63,7 +66,7 @@ class Identity:
         get = self._settings.get
         self.session_user = self._permitted.get((AUTHORIZATION, get(AUTHORIZATION)), self.login)
         self.outer_user = self._permitted.get((ROLE, get(ROLE)), self.session_user)
-        self._search_path = [part.strip().strip('"') for part in get("search_path").split(",")]
+        self._search_path.assign(get("search_path"))
         self._functions.info.row_security = get("row_security") == "on"
         self._update_session_info()
 
@@ -74,7 +77,7 @@ class Identity:
         info.role_id = user.id
         info.session_role_id = self.session_user.id
         info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security}"
-        info.search_along(tuple(user.name if part == "$user" else part for part in self._search_path if part))
+        self._search_path.refresh()
 
     @contextmanager
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:

@@ -6,15 +6,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.words import CONFIGURATIONS
+from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.zones import fixed_zone, session_zone
 from txndb.sqlstate import SqlState
 
@@ -54,9 +57,18 @@ _DATE_ORDERS: Final = {
 }
 
 
+def _name_list(key: str, value: str) -> str:
+    """Return the value of a parameter that is a list of names, or raise 22023 if it is malformed."""
+    if not is_name_list(value):
+        error = SETTINGS[key].invalid(value)
+        error.detail = "List syntax is invalid."
+        raise error
+    return value
+
+
 def _date_style(value: str, before: str) -> str:
     """Parse a date style and field order. A part that is not given keeps its value from `before`."""
-    words = {word.strip().lower() for word in value.split(",")}
+    words = {entry.name.lower() for entry in split_names(_name_list("datestyle", value))}
     styles = {_DATE_STYLES[word] for word in words if word in _DATE_STYLES}
     orders = {_DATE_ORDERS[word] for word in words if word in _DATE_ORDERS}
     if len(styles) > 1 or len(orders) > 1 or words - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
@@ -77,7 +89,10 @@ MESSAGE_LEVELS: Final = {
 
 
 def _search_configuration(value: str) -> str:
-    name = value.lower().removeprefix("pg_catalog.")
+    try:
+        name = ".".join(parse_ident(value)).removeprefix("pg_catalog.")
+    except SqlError:
+        raise sql_error(SqlState.INVALID_NAME, "invalid name syntax") from None
     if name not in CONFIGURATIONS.values():
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f'default_text_search_config "{name}" is not supported'
@@ -97,6 +112,7 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",
+    "search_path": partial(_name_list, "search_path"),
     "timezone": _normalize_zone,
     "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),

@@ -113,7 +113,6 @@ class EvalContext:
     """The session to which the memory of its statements is attributed."""
     user: str = ""
     database: str = ""
-    schema: str = "public"
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
     scans: ScanCounts = field(default_factory=lambda: defaultdict(int))

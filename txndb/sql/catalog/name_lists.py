@@ -1,0 +1,58 @@
+"""Reads and writes the values of settings that are lists of names, such as `search_path`.
+
+The rules are PostgreSQL's. A name in double quotes is taken as it is. Any other name ends at a comma or a space, and is
+folded to lower case.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from txndb.lexical import QUOTED_IDENTIFIER, SPACE
+from txndb.sql.parse.tokens import fold, truncate_identifier
+from txndb.sql.types.text.strings import quote_ident
+
+_NAME: Final = re.compile(rf'{QUOTED_IDENTIFIER}|(?!")(?>(?!{SPACE})[^,])++')
+_LIST: Final = re.compile(rf"{SPACE}*+(?>(?:{_NAME.pattern}){SPACE}*+(?>,{SPACE}*+(?!\Z)|\Z))*+")
+
+
+class ListedName(NamedTuple):
+    """One entry of a list of names."""
+
+    name: str
+    written: str
+    """The name without quotes, before it was folded."""
+
+
+def is_name_list(text: str) -> bool:
+    """Return whether a text has the syntax of a list of names. The empty list is one."""
+    return _LIST.fullmatch(text) is not None
+
+
+def split_names(text: str) -> list[ListedName]:
+    """Return the entries of a text for which `is_name_list` holds."""
+    return list(map(_listed_name, _NAME.findall(text)))
+
+
+def _listed_name(entry: str) -> ListedName:
+    if not entry.startswith('"'):
+        return ListedName(fold(entry), truncate_identifier(entry))
+    name = truncate_identifier(entry[1:-1].replace('""', '"'))
+    return ListedName(name, name)
+
+
+def setting_text(setting: str, values: Iterable[str]) -> str:
+    """Return the text that `SET setting = values` stores. The values of `search_path` are names, and are quoted."""
+    return ", ".join(map(quote_ident, values) if setting == "search_path" else values)
+
+
+def stored_setting(setting: str, text: str) -> str:
+    """Return a value from a function or a job in a form that SET accepts.
+
+    Earlier releases stored any text as a `search_path`, and split it at its commas.
+    """
+    if setting != "search_path" or is_name_list(text):
+        return text
+    return setting_text(setting, filter(None, (part.strip().strip('"') for part in text.split(","))))
