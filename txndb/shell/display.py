@@ -36,11 +36,11 @@ class Display:
         self._file: FileIO | None = None
 
     def write(self, text: str) -> None:
-        """Write text to the current destination of results."""
+        """Write text to the current destination of results. Surrogate escapes stand for bytes of binary COPY."""
         if self._file is None:
             self.echo(text)
             return
-        left = memoryview(text.encode())
+        left = memoryview(text.encode(errors="surrogateescape"))
         while left:
             left = left[self._file.write(left) :]
 

@@ -47,7 +47,9 @@ def main(
     style = format or "table"
 
     def write(text: str) -> None:
-        click.echo(text, nl=False)
+        # Click would remove escape sequences from a text that goes to a file or a pipe, but it leaves bytes alone.
+        data = text.encode(errors="surrogateescape")
+        click.echo(data.decode(errors="replace") if sys.stdout.isatty() else data, nl=False)
 
     def warn(text: str) -> None:
         click.echo(text, nl=False, err=not interactive)

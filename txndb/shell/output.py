@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import math
 import re
 from collections.abc import Callable, Sequence
@@ -21,6 +19,8 @@ NULL: Final = "NULL"
 FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
 _BOOL_OID: Final = 16
 _PANEL_WIDTH_MAX: Final = 60
+_JSON_OIDS: Final = (114, 3802)
+_CSV_SPECIAL: Final = re.compile(r'[,"\r\n]')
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
@@ -95,10 +95,16 @@ def _visible(text: str) -> str:
 
 
 def _csv(rows: list[TextRow]) -> str:
-    out = io.StringIO()
-    writer = csv.writer(out, lineterminator="\n")
-    writer.writerows(rows)
-    return out.getvalue()
+    """Format rows as CSV. A row of one empty value is written as "", because readers skip an empty line."""
+    lines = [",".join([_csv_field(value or "") for value in row]) or '""' * len(row) for row in rows]
+    return "".join([f"{line}\n" for line in lines])
+
+
+def _csv_field(value: str) -> str:
+    """Quote a value where psql does. A lone \\. would end the data of a COPY."""
+    if value == "\\." or _CSV_SPECIAL.search(value):
+        return '"' + value.replace('"', '""') + '"'
+    return value
 
 
 def _json(cursor: Cursor, names: list[str]) -> str:
@@ -107,6 +113,7 @@ def _json(cursor: Cursor, names: list[str]) -> str:
     A value that JSON or Python cannot hold (NaN, infinity, bytes, intervals) is the server's text, as in row_to_json.
     """
     keys = [_encode_json(name).decode() for name in names]
+    json_columns = [index for index, column in enumerate(cursor.description or ()) if column[1] in _JSON_OIDS]
     lines = []
     raw = list(cursor._rows[cursor._at :])
     for values in raw:
@@ -117,6 +124,9 @@ def _json(cursor: Cursor, names: list[str]) -> str:
             row = texts
         assert row is not None
         shown = [text if _is_text_only(value) else value for value, text in zip(row, texts, strict=True)]
+        for index in json_columns:  # The driver would round a document's numbers to floats.
+            if (document := texts[index]) is not None:
+                shown[index] = msgspec.Raw(msgspec.json.format(document, indent=-1))
         members = zip(keys, shown, strict=True)
         pairs = ",".join([f"{key}:{_encode_json(value).decode()}" for key, value in members])
         lines.append(f"  {{{pairs}}}")
@@ -159,7 +169,10 @@ def _table(names: list[str], right: list[bool], rows: list[list[str]]) -> list[s
         for depth in range(max((len(lines) for lines in row), default=1)):
             shown = [lines[depth] if depth < len(lines) else "" for lines in row]
             padded = [pad(text, width) for pad, text, width in zip(pads, shown, widths, strict=True)]
-            out.append(" | ".join(padded).rstrip())
+            if padded and not right[-1]:
+                padded[-1] = shown[-1]  # The line ends with the value, including its own trailing spaces.
+            line = " | ".join(padded)
+            out.append(line if shown and shown[-1] else line.rstrip(" "))
     lines = [f" {line}" if line else "" for line in out]
     lines.insert(1, "-" + "-+-".join("-" * width for width in widths) + "-")
     return lines

@@ -215,7 +215,7 @@ class Runner:
             sink(self.conn.copy_out(sql))
         elif copies_out(sql):
             for chunk in self.conn.copy_out(sql):
-                self.display.write(chunk.decode(errors="replace"))
+                self.display.write(chunk.decode(errors="surrogateescape"))
         else:
             self._show(self.conn.execute(sql))
 
