@@ -26,7 +26,20 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.plan.routine_call import RoutineCall
-from txndb.sql.types.core import BOOL, INTEGER_OIDS, NAME, TEXT, TEXT_OIDS, VARCHAR, SqlType
+from txndb.sql.types import arithmetic
+from txndb.sql.types.core import (
+    BOOL,
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    NAME,
+    TEXT,
+    TEXT_OIDS,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    VARCHAR,
+    SqlType,
+)
 from txndb.sql.types.representations import ValueKind
 
 T = TypeVar("T")
@@ -35,6 +48,13 @@ Pair = tuple[Expr, Expr]
 COMMUTED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INTEGERS: Final = (21, 23, 20)
 _TEXTS: Final = (VARCHAR.oid, TEXT.oid, NAME.oid)
+_FLOATS: Final = (FLOAT4.oid, FLOAT8.oid)
+_DATE_CONVERSIONS: Final[dict[tuple[int, int], Callable[..., int]]] = {
+    (DATE.oid, TIMESTAMP.oid): arithmetic.date_as_timestamp,
+    (DATE.oid, TIMESTAMPTZ.oid): arithmetic.date_as_timestamptz,
+    (TIMESTAMP.oid, TIMESTAMPTZ.oid): arithmetic.timestamp_as_timestamptz,
+}
+"""The conversions that the comparison operators use. Unlike the casts, they raise no range errors."""
 _TOTAL_OPERATORS: Final = frozenset(
     {*COMMUTED, "<>", "~~", "!~~", "~~*", "!~~*", "->", "->>", "#>", "#>>", "@>", "<@", "&&", "?", "@@"}
 )
@@ -89,11 +109,10 @@ def as_column(expr: Expr) -> Col | None:
 
 def is_hashable_pair(a: SqlType, b: SqlType) -> bool:
     """Whether equal values of the two types have equal hash keys."""
-    return (
-        (a.oid == b.oid or {a.oid, b.oid} <= INTEGER_OIDS)
-        and a.kind != ValueKind.INTERVAL
-        and a.ordering == b.ordering
+    is_alike = a.oid == b.oid or any(
+        a.oid in group and b.oid in group for group in (_INTEGERS, _TEXTS, _FLOATS)
     )
+    return is_alike and a.ordering == b.ordering
 
 
 def equal_sides(condition: Expr, *, volatile: bool = False) -> Pair | None:
@@ -118,6 +137,30 @@ def join_pair(condition: Expr, right_ids: Collection[int], *, volatile: bool = F
             and not any(column_id in right_ids for column_id in left)
         ):
             return a, b
+    return None
+
+
+def with_converted_dates(condition: Expr) -> Call | None:
+    """Rewrite an equality between a date, a timestamp and a timestamptz as one between equal types, or return None.
+
+    The result serves only as a hash key. Two local times can be the same instant, so it is no proof of uniqueness.
+    """
+    if not (isinstance(condition, Call) and condition.operator and condition.name == "="):
+        return None
+    a, b = condition.args
+    for narrow, wide in ((a, b), (b, a)):
+        if convert := _DATE_CONVERSIONS.get((narrow.type.oid, wide.type.oid)):
+            is_zoned = wide.type.oid == TIMESTAMPTZ.oid
+            converted = Call(
+                wide.type.base,
+                "comparable date",
+                (narrow,),
+                convert,
+                volatility="s" if is_zoned else "i",
+                needs="session" if is_zoned else None,
+                cast=True,
+            )
+            return equality(converted, wide)
     return None
 
 

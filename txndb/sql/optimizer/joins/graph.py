@@ -18,7 +18,14 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.optimizer.conditions import Pair, as_column, equal_sides, equality, join_pair
+from txndb.sql.optimizer.conditions import (
+    Pair,
+    as_column,
+    equal_sides,
+    equality,
+    join_pair,
+    with_converted_dates,
+)
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext
 from txndb.sql.optimizer.properties import ids_of, unique_keys
 from txndb.sql.plan import logical as lo
@@ -356,6 +363,17 @@ class JoinGraph:
             else:
                 others.append(condition)
         return Step(JoinKind.INNER, pairs, others, [], self.rows(both))
+
+    def with_converted_keys(self, step: Step, right: int) -> Step:
+        """Return a step for a hash join, in which equalities between different types of dates are pairs too."""
+        for condition in step.others:
+            if (converted := with_converted_dates(condition)) is None:
+                continue
+            ids = {column for column in columns_of(condition) if self._relation_of_column[column] & right}
+            if pair := join_pair(converted, ids):
+                others = [other for other in step.others if other is not condition]
+                step = Step(step.kind, [*step.pairs, pair], others, step.after, step.rows)
+        return step
 
     def equivalent(self, column_id: int, relation: Relation) -> int | None:
         """Return the id of a column of `relation` that the join conditions make equal to the given column, or None."""

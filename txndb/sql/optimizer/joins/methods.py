@@ -91,9 +91,10 @@ class JoinMethods:
 
     def order_preserving_paths(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
         """Yield the joins that read the left input as a stream, and keep its order."""
-        if step.pairs:
-            yield self._hash_path(step, step.kind, left, right)
-        if not step.pairs or self._context.penalty("hashjoin"):
+        hashed = self._graph.with_converted_keys(step, right.mask)
+        if hashed.pairs:
+            yield self._hash_path(hashed, step.kind, left, right)
+        if not hashed.pairs or self._context.penalty("hashjoin"):
             yield self._loop_path(step, left, right)
         if self._context.is_draft:
             return
@@ -114,8 +115,8 @@ class JoinMethods:
         swapped = Step(JoinKind.INNER, [(b, a) for a, b in step.pairs], step.others, step.after, step.rows)
         if step.kind == JoinKind.INNER:
             yield from self.order_preserving_paths(swapped, right, left, ALL_ROWS)
-        elif step.pairs:
-            yield self._hash_path(swapped, _REVERSED[step.kind], right, left)
+        elif (hashed := self._graph.with_converted_keys(swapped, left.mask)).pairs:
+            yield self._hash_path(hashed, _REVERSED[step.kind], right, left)
         if (
             step.kind == JoinKind.SEMI
             and step.pairs
