@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.datum import Datum
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
@@ -236,7 +236,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
     else:
         try:
             target = common_type([arg.type, *(item.type for item in constants)], "IN").base
-        except TxndbError:
+        except SqlError:
             return (), items  # "=" will report which types do not compare
     others = [item for item in items if columns_of(item)]
     # Integers of all widths have one representation, and a cast for each item would make a long list slow to compile.
@@ -404,10 +404,16 @@ def make_aggregate(
         args[:1] = collated(st, args[:1])
     found = builtin.resolve_aggregate(name, [a.type for a in args])
     coerced = _coerce_arguments(st, args, found)
+    distinct_by_order = False
     if found.prepare:
-        coerced = (make_function(st, found.prepare, list(coerced), ()),)
+        prepared = make_function(st, found.prepare, list(coerced), ())
+        distinct_by_order = node.distinct and not is_volatile(prepared)
+        if distinct_by_order:
+            # DISTINCT compares the arguments themselves. Their JSON texts sort differently, and 1.0 would not be 1.00.
+            order = (*order, *((arg if compares(arg.type) else prepared, False, False) for arg in coerced))
+        coerced = (prepared,)
     result = found.result if found.result.is_collatable else found.result.with_collation(None)
-    return Aggregate(result, name, coerced, found, node.distinct, condition, order)
+    return Aggregate(result, name, coerced, found, node.distinct, condition, order, distinct_by_order)
 
 
 # --- functions in FROM

@@ -21,6 +21,7 @@ from txndb.sql.functions.definition import collect
 from txndb.sql.plan.expr import Aggregate, Expr
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.ordering import Reversed
+from txndb.sql.types.representations import ValueKind
 
 _LISTING = ("array_agg", "string_agg", GATHER)
 
@@ -39,10 +40,16 @@ def _only_counts(call: Aggregate) -> bool:
     return call.name == "count" and not call.order_by
 
 
+def _depends_on_order(call: Aggregate) -> bool:
+    """Whether the order of the values can show in the result, as in a list or in the rounding of a sum of floats."""
+    is_of_floats = any(arg.type.kind == ValueKind.FLOAT for arg in call.args)
+    return builds_value(call.name, call.spec) or (is_of_floats and call.name not in ("count", "min", "max"))
+
+
 def _order_of(call: Aggregate) -> Sequence[tuple[Expr, bool, bool]]:
     """Return the order in which values are aggregated. As in PostgreSQL, DISTINCT sorts them."""
     order = call.order_by
-    if call.distinct and (order or call.name in _LISTING):
+    if call.distinct and (order or _depends_on_order(call)):
         given = [item[0] for item in order]
         order = (*order, *((arg, False, False) for arg in call.args if arg not in given))
     return order
@@ -95,30 +102,39 @@ def _step(gen: Codegen, call: Aggregate, state: str, names: list[str]) -> list[s
 
 def _cell_lines(gen: Codegen, call: Aggregate, at: int, names: list[str]) -> list[str]:
     order = _order_of(call)
-    entry = f"({_order_key(gen, order)}, {', '.join(names)})" if order else f"({', '.join(names)})"
+    compared = list(zip(names, call.args, strict=True))
+    entry = f"({_order_key(gen, order, compared)}, {', '.join(names)})" if order else f"({', '.join(names)})"
     if not call.distinct:
         return [f"s[{at}].append({entry})"]
+    lines = []
+    if call.distinct_by_order:
+        compared = [(gen.temp(), expr) for expr, _, _ in call.order_by]
+        lines = [f"{name} = {gen.value(expr)}" for name, expr in compared]
     keys = [
         name
         if (key := group_key(arg.type)) is None
         else f"(None if {name} is None else {gen.bind(key)}({name}))"
-        for name, arg in zip(names, call.args, strict=True)
+        for name, arg in compared
     ]
     if _only_counts(call):
         return [f"s[{at}][{', '.join(keys)}] = None"]
-    return [f"if (seen := ({', '.join(keys)})) not in s[{at}]: s[{at}][seen] = {entry}"]
+    return [*lines, f"if (seen := ({', '.join(keys)})) not in s[{at}]: s[{at}][seen] = {entry}"]
 
 
-def _order_key(gen: Codegen, order: Sequence[tuple[Expr, bool, bool]]) -> str:
+def _order_key(
+    gen: Codegen, order: Sequence[tuple[Expr, bool, bool]], arguments: list[tuple[str, Expr]]
+) -> str:
+    """Return the source of a row's sort key. A key that is one of the named `arguments` is not evaluated again."""
     parts = []
     for expr, descending, nulls_first in order:
+        source = next((name for name, argument in arguments if argument == expr), None) or gen.value(expr)
         name = gen.temp()
         key = sort_key(expr.type)
         value = f"{gen.bind(key, 'key')}({name})" if key is not None else name
         if descending:
             value = f"{gen.bind(Reversed, 'rev')}({value})"
         null = "0" if nulls_first else "2"
-        parts.append(f"({null}, 0) if ({name} := {gen.value(expr)}) is None else (1, {value})")
+        parts.append(f"({null}, 0) if ({name} := {source}) is None else (1, {value})")
     return f"({', '.join(parts)},)"
 
 

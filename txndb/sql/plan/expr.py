@@ -311,6 +311,8 @@ class Aggregate(Expr, frozen=True):
     distinct: bool = False
     filter: Expr | None = None
     order_by: tuple[tuple[Expr, bool, bool], ...] = ()
+    distinct_by_order: bool = False
+    """Whether DISTINCT compares the keys of `order_by`, because `args` holds only the JSON text of the arguments."""
 
     def children(self) -> tuple[Expr, ...]:
         extra = () if self.filter is None else (self.filter,)
