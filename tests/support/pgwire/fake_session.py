@@ -24,6 +24,11 @@ class Prepared(msgspec.Struct):
     sql: str
     param_oids: tuple[int, ...]
     columns: tuple[ColumnInfo, ...] | None
+    constrained: tuple[()] = ()
+
+    @property
+    def declared_oids(self) -> tuple[int, ...]:
+        return self.param_oids
 
 
 class Portal(msgspec.Struct):

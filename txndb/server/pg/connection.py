@@ -71,6 +71,7 @@ from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.replication.commands import StartReplication, is_command
 from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
+from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 from txndb.sqlstate import SqlState
@@ -534,6 +535,8 @@ class PgConnection:
     def _on_bind(self, message: frontend.Bind) -> Awaitable[None] | None:
         statement = self._statements.get(message.statement)
         if statement is not None and statement.reads_names:
+            if statement.prepared.constrained:
+                return self._bind_with_domains(message, statement)
             return self._bind_with_names(message)
         return self._start_bind(message)
 
@@ -552,6 +555,19 @@ class PgConnection:
             if (binding := self._start_bind(message)) is not None:
                 await binding
 
+    async def _bind_with_domains(self, message: frontend.Bind, statement: Statement) -> None:
+        """Bind parameters that were declared as domains, after checking their constraints."""
+        session = self._session
+        assert session is not None
+        decoded: list[Datum] = []
+
+        def decode() -> None:
+            decoded.extend(statement.parameters(message, session))
+
+        async with session.current_names():
+            await session.run_interruptibly(partial(decode))
+        self._add_portal(message, statement, await checked_for_bind(session, statement.prepared, decoded))
+
     def _bind(self, message: frontend.Bind) -> None:
         session = self._session
         assert session is not None
@@ -562,7 +578,11 @@ class PgConnection:
                 SqlState.INVALID_SQL_STATEMENT_NAME,
                 named if message.statement else "unnamed prepared statement does not exist",
             )
-        session.bind(message.portal, message.statement, statement.parameters(message, session))
+        self._add_portal(message, statement, statement.parameters(message, session))
+
+    def _add_portal(self, message: frontend.Bind, statement: Statement, values: Sequence[Datum]) -> None:
+        assert self._session is not None
+        self._session.bind(message.portal, message.statement, values)
         self._portals[message.portal] = (statement, message.result_formats)
         self._out.append(backend.BIND_COMPLETE)
 
@@ -587,7 +607,7 @@ class PgConnection:
         if statement is None or not self._session.is_prepared(message.name):
             text = f'prepared statement "{message.name}" does not exist'
             raise sql_error(SqlState.INVALID_SQL_STATEMENT_NAME, text)
-        self._out.append(backend.parameter_description(statement.prepared.param_oids))
+        self._out.append(backend.parameter_description(statement.prepared.declared_oids))
         shape = statement.shape((), self._session)
         self._out.append(backend.NO_DATA if shape is None else shape.description)
 

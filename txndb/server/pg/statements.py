@@ -6,16 +6,22 @@ formats.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Final
+
 from txndb.datum import Datum
 from txndb.pgwire import frontend
 from txndb.server.pg.contract import Decoder
-from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.server.pg.shapes import CodecCache, Shape, expand_formats
 from txndb.sql.large_values import (
     LONG_INPUT_LENGTH,
     must_be_interruptible,
 )
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
+
+_ELEMENT_OID: Final = slice(8, 12)
+"""Where the binary form of an array names the type of its elements."""
 
 
 class Statement:
@@ -37,8 +43,8 @@ class Statement:
     def __init__(self, parse: frontend.Parse, prepared: PreparedStatement, codecs: CodecCache) -> None:
         self.parse = parse
         self.prepared = prepared
-        self.reads_names = codecs.any_reads_names(prepared.param_oids)
-        """Whether decoding a parameter needs the catalog, as an enum does."""
+        self.reads_names = bool(prepared.constrained) or codecs.any_reads_names(prepared.param_oids)
+        """Whether decoding a parameter needs the catalog, as an enum or a domain does."""
         self._codecs = codecs
         self._decoders: tuple[Decoder, ...] = ()
         self._shape: Shape | None = None
@@ -47,17 +53,42 @@ class Statement:
 
     def parameters(self, bind: frontend.Bind, session: Session) -> list[Datum]:
         """Decode the parameters of a Bind. Raise `CannotWaitError` if that has to be done on a greenlet."""
-        raw = bind.params
+        raw: Sequence[bytes | None] = bind.params
         key = bind.param_formats, len(raw), session.settings_version
         if key != self._decoders_key or self.reads_names:
             self._decoders = self._codecs.decoders(self.prepared.param_oids, key[0], len(raw), session)
             self._decoders_key = key
+            if self.prepared.constrained:
+                raw = self._with_base_elements(bind)
         values = []
         for decode, value in zip(self._decoders, raw, strict=True):
             if value is not None and len(value) > LONG_INPUT_LENGTH:
                 must_be_interruptible()
             values.append(None if value is None else decode(value))
         return values
+
+    def try_bind(self, bind: frontend.Bind, session: Session) -> tuple[list[Datum], Shape | None] | None:
+        """Return the parameters and the shape of a Bind, or None if either fails.
+
+        The caller must then leave the message to the regular handlers, which make the same calls and report the error.
+        """
+        try:
+            return self.parameters(bind, session), self.shape(bind.result_formats, session)
+        except Exception:  # noqa: BLE001 - see the docstring
+            return None
+
+    def _with_base_elements(self, bind: frontend.Bind) -> list[bytes | None]:
+        """Return the parameters of a Bind, with the base type in the header of each binary array of a domain."""
+        raw = list(bind.params)
+        formats = expand_formats(bind.param_formats, len(raw))
+        for position, oid, _ in self.prepared.constrained:
+            value = raw[position]
+            base_oid = self.prepared.param_types[position].element
+            if formats[position] and base_oid and value and value[_ELEMENT_OID] == (oid - 1).to_bytes(4):
+                raw[position] = (
+                    value[: _ELEMENT_OID.start] + base_oid.to_bytes(4) + value[_ELEMENT_OID.stop :]
+                )
+        return raw
 
     def shape(self, formats: tuple[int, ...], session: Session) -> Shape | None:
         """Return the RowDescription and row encoder for these format codes, or None if the statement

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import cast
 
 from msgspec.structs import replace
 
@@ -13,21 +12,20 @@ from txndb.errors import sql_error
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.parse import ast
-from txndb.sql.parse.deparse import deparse
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.destinations import ToCursor
-from txndb.sql.session.planning.source import Source
+from txndb.sql.session.parameter_domains import checked_values
+from txndb.sql.session.planning.source import Source, typed_source
 from txndb.sql.session.queries import cursors
-from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.queries.prepared import ConstrainedParameter, PreparedStatement
 from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.types.core import ROW_TYPES, SqlType, type_owner
+from txndb.sql.types.core import ROW_TYPES
 from txndb.sqlstate import SqlState
 
 
@@ -44,19 +42,16 @@ async def prepare(
         statement = BindContext(catalog, context.info, session.services.virtual, [], context.env)
         given = tuple(resolve_type_name(statement, t) for t in node.types)
         constrained = []
-        for number, (name, type_) in enumerate(zip(node.types, given, strict=True), 1):
+        for position, (name, type_) in enumerate(zip(node.types, given, strict=True)):
             domain = find_domain(statement, name)
             if domain is not None or type_.oid >= ROW_TYPES:
-                constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
-    inner = _with_parameters(f"PREPARED {source.text}", node.statement, given)
+                oid = type_.oid if domain is None else domain.oid + bool(name.array_dims)
+                constrained.append(ConstrainedParameter(position, oid, name.name))
+    inner = typed_source(f"PREPARED {source.text}", node.statement, given)
     made = await session.describe(PreparedStatement(node.name, inner, source.text))
     made.constrained = constrained
     session.prepared.by_statement[node.name] = made
     return Result("PREPARE")
-
-
-def _with_parameters(text: str, node: ast.Statement | None, types: tuple[SqlType, ...]) -> Source:
-    return Source(text, node, param_types=types, kinds=tuple(t.oid for t in types), client_params=True)
 
 
 async def execute(
@@ -90,7 +85,7 @@ async def bind_arguments(
     ):  # functions check privileges
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
     if found.constrained:
-        await _test_domains(session, found, values, block)
+        values = await checked_values(session, found, values, block)
     return found.source, values
 
 
@@ -102,27 +97,6 @@ def prepared_query(session: Session, prepared: Source) -> ast.Query:
     if not isinstance(query, ast.Query):
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
     return query
-
-
-async def _test_domains(
-    session: Session, prepared: PreparedStatement, values: Sequence[Datum], block: Block | None
-) -> None:
-    """Raise an error if an argument of EXECUTE violates the constraints of its declared domain.
-
-    The arguments are cast in a SELECT, because a domain's CHECK may call functions, which need a running statement.
-    """
-    with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
-    tests = []
-    for number, type_id, declared in prepared.constrained:
-        stored = catalog.by_id(type_id)  # it may have been renamed since
-        if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
-            raise sql_error(SqlState.UNDEFINED_OBJECT, f'type "{declared.parts[-1]}" does not exist')
-        schema = cast(SchemaDesc, catalog.by_id(stored.schema_id))
-        name = replace(declared, parts=(schema.name, stored.name))
-        tests.append(f"{deparse(ast.Cast(ast.Param(number), name))} IS NULL")
-    query = _with_parameters(f"SELECT {', '.join(tests)}", None, prepared.param_types)
-    await session.run_inner(query, values, block)
 
 
 async def deallocate(

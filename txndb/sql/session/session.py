@@ -48,7 +48,12 @@ from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_sou
 from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
-from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
+from txndb.sql.session.queries.prepared import (
+    ConstrainedParameter,
+    PreparedStatement,
+    PreparedStatements,
+    declared_domains,
+)
 from txndb.sql.session.runner import QueryRunner, inner_source, inner_statement
 from txndb.sql.session.services import SYNTAX_TEXT_MAX
 from txndb.sql.session.settings import MESSAGE_LEVELS
@@ -57,7 +62,7 @@ from txndb.sql.session.streaming import StoredResult
 from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
-from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
@@ -347,7 +352,7 @@ class Session:
             self.context.label_locks(block, source.text)
         try:
             if block is not None and block.failed:
-                self._check_allowed_after_failure(source)
+                self.check_allowed_after_failure(source)
             result = await self.dispatch(source, params, block)
             return result
         except TxndbError as error:
@@ -399,7 +404,8 @@ class Session:
         finally:
             del self.notices[notice_count:]
 
-    def _check_allowed_after_failure(self, source: Source) -> None:
+    def check_allowed_after_failure(self, source: Source) -> None:
+        """Raise 25P02 unless the statement may run in a failed transaction."""
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
             raise InFailedTransactionError(_ABORTED)
 
@@ -516,18 +522,29 @@ class Session:
             raise sql_error(
                 SqlState.DUPLICATE_PREPARED_STATEMENT, f'prepared statement "{name}" already exists'
             )
+        constrained: list[ConstrainedParameter] = []
+        if max(param_oids, default=0) >= USER_TYPES and self.status != "E":
+            async with self.context.using_newest_catalog(self.transactions.current) as catalog:
+                param_oids, constrained = declared_domains(catalog, param_oids)
         source = await interruptible(partial(prepared_source, self.services, sql, tuple(param_oids)))
-        source.param_types = tuple(type_by_oid(oid) if oid else None for oid in param_oids)
+        source.param_types = tuple(
+            None if oid in (0, UNKNOWN.oid) else type_by_oid(oid) for oid in param_oids
+        )
         statements = await interruptible(partial(self.planner.parse, source))
         if not statements:
             source.empty = True
             return PreparedStatement(name, source, sql)
         single_statement(source, statements)
         try:
-            return await self.describe(PreparedStatement(name, source, sql))
+            prepared = await self.describe(PreparedStatement(name, source, sql))
         except TxndbError as error:
             self.planner.locate(source, error)
             raise
+        if len(prepared.param_oids) >= len(
+            param_oids
+        ):  # A utility statement drops parameters without a type.
+            prepared.constrained = constrained
+        return prepared
 
     async def describe(self, prepared: PreparedStatement) -> PreparedStatement:
         """Find a prepared statement's parameter types and result columns."""
@@ -536,7 +553,7 @@ class Session:
         node = self.planner.node(source)
         block = self.transactions.current
         if block is not None and block.failed:
-            self._check_allowed_after_failure(source)
+            self.check_allowed_after_failure(source)
         if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(prepared, source)
         elif isinstance(node, ast.DeclareCursor) or (
@@ -632,7 +649,7 @@ class Session:
         if source.empty:
             return Result("")
         if portal.block is not None and portal.block.failed:
-            self._check_allowed_after_failure(source)
+            self.check_allowed_after_failure(source)
         if portal.readable:
             return await self._read_more(portal, max_rows)
         if portal.done:
@@ -676,7 +693,7 @@ class Session:
         try:
             block = self.transactions.current
             if block is not None and block.failed:
-                self._check_allowed_after_failure(portal.prepared.source)
+                self.check_allowed_after_failure(portal.prepared.source)
             if block is None:
                 self.transactions.autocommit_text = portal.prepared.source.text
             else:

@@ -251,6 +251,8 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
 def prepared_source(services: SqlServices, sql: str, param_oids: tuple[int, ...]) -> Source:
     """Return a `Source` for the text of a Parse message."""
     source = _without_comments(sql)
+    if UNKNOWN.oid in param_oids:  # This declares no type, as 0 does.
+        param_oids = tuple([0 if oid == UNKNOWN.oid else oid for oid in param_oids])
     source.kinds = param_oids
     source.client_params = True
     if "$2" in sql and may_have_lists(source.text):
@@ -258,6 +260,13 @@ def prepared_source(services: SqlServices, sql: str, param_oids: tuple[int, ...]
     elif not param_oids and (shortcut := parse_shortcut(source.text)):
         source.text, source.node = shortcut
     return source
+
+
+def typed_source(text: str, node: ast.Statement | None, declared: Sequence[SqlType]) -> Source:
+    """Return a `Source` whose parameters have the declared types. Planning infers those that are declared unknown."""
+    param_types = tuple([None if type_.oid == UNKNOWN.oid else type_ for type_ in declared])
+    kinds = tuple([type_.oid if type_ else 0 for type_ in param_types])
+    return Source(text, node, param_types=param_types, kinds=kinds, client_params=True)
 
 
 def _without_comments(sql: str) -> Source:

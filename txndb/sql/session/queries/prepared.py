@@ -2,14 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from txndb.errors import sql_error
-from txndb.sql.parse import ast
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
-from txndb.sql.types.core import SqlType
+from txndb.sql.types.core import SqlType, array_of, type_by_oid
 from txndb.sqlstate import SqlState
+
+
+class ConstrainedParameter(NamedTuple):
+    """A parameter that was declared as a domain, as a row type, whose fields may be domains, or as an array of one."""
+
+    position: int
+    """Its number, counting from 0."""
+    oid: int
+    type_name: str
+
+
+def declared_domains(catalog: Catalog, oids: Sequence[int]) -> tuple[list[int], list[ConstrainedParameter]]:
+    """Return the types of a Parse message with base types in place of domains, and the parameters that had domains."""
+    base_oids = list(oids)
+    constrained = []
+    for position, oid in enumerate(oids):
+        domain = catalog.type_by_oid(oid)
+        if domain is not None and domain.base_oid:
+            base = type_by_oid(domain.base_oid)
+            base_oids[position] = base.oid if oid == domain.oid else array_of(base).oid
+            constrained.append(ConstrainedParameter(position, oid, domain.name))
+    return base_oids, constrained
 
 
 class PreparedStatement:
@@ -34,8 +57,7 @@ class PreparedStatement:
         self.source = source
         self.param_types: tuple[SqlType, ...] = ()
         self.param_oids: tuple[int, ...] = ()
-        self.constrained: list[tuple[int, int, ast.TypeName]] = []
-        """The parameters that PREPARE declared with a domain or row type, as (number, type id, type name)."""
+        self.constrained: Sequence[ConstrainedParameter] = ()
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns that were described to the client, if any."""
 
@@ -44,6 +66,14 @@ class PreparedStatement:
         self.param_types = self.source.fix_types(param_types)
         self.param_oids = tuple([type_.oid for type_ in self.param_types])
         self.set_described(columns)
+
+    @property
+    def declared_oids(self) -> list[int]:
+        """The types of the parameters as they are described to the client, who may have declared domains."""
+        oids = list(self.param_oids)
+        for parameter in self.constrained:
+            oids[parameter.position] = parameter.oid
+        return oids
 
     def set_described(self, columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the columns described to the client. Later results must match them."""
@@ -71,7 +101,7 @@ class PreparedStatements:
                         prepared.name,
                         prepared.text,
                         prepared.created_us,
-                        list(prepared.param_oids),
+                        prepared.declared_oids,
                         from_sql,
                     )
 
