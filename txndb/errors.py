@@ -8,7 +8,8 @@ Errors that txndb's own code needs to catch have their own classes. The attribut
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, ClassVar, Self
 
 from txndb.sqlstate import SqlState
@@ -210,6 +211,17 @@ class OverloadedError(TxndbError, sqlstate=SqlState.INSUFFICIENT_RESOURCES, retr
 
 class InternalError(TxndbError, sqlstate=SqlState.INTERNAL_ERROR):
     """An internal invariant does not hold; the message says which."""
+
+
+@contextmanager
+def ignoring_expected_errors() -> Iterator[None]:
+    """Suppress the errors that input or an unavailable cluster can cause, but let an `InternalError` through."""
+    try:
+        yield
+    except InternalError:
+        raise
+    except TxndbError:
+        pass
 
 
 class CorruptionError(TxndbError, sqlstate=SqlState.DATA_CORRUPTED):

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import TxndbError
+from txndb.errors import TxndbError, ignoring_expected_errors
 from txndb.sql.bridge import bridged
 from txndb.sql.commands.backup_job import BackupDetails, resume_backup
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
@@ -131,9 +131,8 @@ class JobAdopter:
     async def _guarded(self, number: int, work: Callable[[], Awaitable[None]]) -> None:
         """Run background work and contain its errors, so that they cannot stop the node."""
         try:
-            with suppress(
-                ClaimLostError, TxndbError
-            ):  # the job's record has the error, or the next poll tries again
+            # The job's record has an expected error, or the next poll tries again.
+            with suppress(ClaimLostError), ignoring_expected_errors():
                 await work()
         except Exception:  # noqa: BLE001
             self._services.statements.log(

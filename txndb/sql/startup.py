@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import TxndbError, ignoring_expected_errors, sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
@@ -132,7 +130,7 @@ def _apply_defaults(
 ) -> None:
     of_database, of_both = ([s for s in database.settings if s.role_id == one] for one in (0, role.id))
     for one in (*of_database, *role.settings, *of_both):
-        with suppress(TxndbError):  # a time zone unknown to this host must not prevent logins
+        with ignoring_expected_errors():  # a time zone unknown to this host must not prevent logins
             if one.name == ROLE:
                 settings.permit(ROLE, one.value)
             settings.defaults[one.name] = settings.check(one.name, one.value)

@@ -119,11 +119,11 @@ class FastPath:
             return None
         self._message_count = count
         self._max_rows = execute.max_rows
-        try:
-            self._shape = statement.shape(bind.result_formats, self._session)
-            return statement.parameters(bind, self._session)
-        except Exception:  # noqa: BLE001 - the task meets the same error, and reports it
+        decoded = statement.try_bind(bind, self._session)
+        if decoded is None:
             return None
+        params, self._shape = decoded
+        return params
 
     def _confirm_bind(self) -> None:
         """Queue BindComplete, and the response to Describe if the client sent one."""

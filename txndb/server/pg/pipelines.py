@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from txndb.datum import Datum
@@ -21,6 +20,7 @@ from txndb.sql.session.session import Session
 
 _DESCRIBE: Final = frontend.Describe("P", "")
 _EXECUTE: Final = frontend.Execute("", 0)
+_END: Final = (0, None)
 
 
 class Executions(NamedTuple):
@@ -45,27 +45,32 @@ def take_executions(
     parameters: list[list[Datum]] = []
     confirmations: list[bytes] = []
     message_count = 0
+    shape: Shape | None = None
     messages = enumerate(queue, 1)
-    with suppress(Exception):  # The queue has ended, or the handler of a Bind will report its error.
-        shape = statement.shape(first.result_formats, session)
-        description = backend.NO_DATA if shape is None else shape.description
-        while len(parameters) < PREFETCHED_ROWS_MAX:
-            confirmation = backend.BIND_COMPLETE
-            _, bind = next(messages)
-            if type(bind) is frontend.Parse and not first.statement and bind == statement.parse:
-                confirmation = backend.PARSE_COMPLETE + confirmation
-                _, bind = next(messages)
-            position, message = next(messages)
-            if message == _DESCRIBE:
-                confirmation += description
-                position, message = next(messages)
-            if type(bind) is not frontend.Bind or bind.portal or message != _EXECUTE:
-                break
-            if bind.statement != first.statement or bind.result_formats != first.result_formats:
-                break
-            parameters.append(statement.parameters(bind, session))
-            confirmations.append(confirmation)
-            message_count = position
+    while len(parameters) < PREFETCHED_ROWS_MAX:
+        _, bind = next(messages, _END)
+        is_parsed_again = type(bind) is frontend.Parse and not first.statement and bind == statement.parse
+        if is_parsed_again:
+            _, bind = next(messages, _END)
+        position, message = next(messages, _END)
+        is_described = message == _DESCRIBE
+        if is_described:
+            position, message = next(messages, _END)
+        if type(bind) is not frontend.Bind or bind.portal or message != _EXECUTE:
+            break
+        if bind.statement != first.statement or bind.result_formats != first.result_formats:
+            break
+        if (decoded := statement.try_bind(bind, session)) is None:
+            break
+        values, shape = decoded
+        confirmation = (
+            backend.PARSE_COMPLETE + backend.BIND_COMPLETE if is_parsed_again else backend.BIND_COMPLETE
+        )
+        if is_described:
+            confirmation += backend.NO_DATA if shape is None else shape.description
+        parameters.append(values)
+        confirmations.append(confirmation)
+        message_count = position
     if len(parameters) < 2:
         return None
     for _ in range(message_count):

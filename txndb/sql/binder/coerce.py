@@ -254,7 +254,7 @@ def _mismatch_position(types: Sequence[SqlType], what: str, positions: Sequence[
     for count, position in enumerate(positions, 1):
         try:
             resolve.common_type(types[:count], what)
-        except TxndbError:
+        except SqlError:
             return position
     return 0
 

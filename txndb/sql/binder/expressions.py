@@ -164,12 +164,13 @@ class ExprBinder:
         st = self.st
         outer = st.used_extension
         st.used_extension = ""
-        try:
-            bound = with_derived_collation(st, _HANDLERS[type(node)](self, node))
-        except KeyError:
+        handler = _HANDLERS.get(type(node))
+        if handler is None:
             raise FeatureNotSupportedError(
                 f"{type(node).__name__} expressions are not supported", position=node.pos
-            ) from None
+            )
+        try:
+            bound = with_derived_collation(st, handler(self, node))
         except TxndbError as error:
             if not error.position:
                 error.position = node.pos

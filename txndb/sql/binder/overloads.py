@@ -10,10 +10,9 @@ Reference: PostgreSQL 15 documentation, 10.3 "Functions".
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple, cast
 
-from txndb.errors import TxndbError
+from txndb.errors import ignoring_expected_errors
 from txndb.sql import functions as builtin
 from txndb.sql.binder.functions import SET_RETURNING, argument_names, set_returning
 from txndb.sql.binder.scope import BindContext
@@ -115,7 +114,7 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
     for row in FUNCTIONS.get(name, ()):
         if row.variadic == ANY and len(row.args) <= len(actual):  # it accepts any type, but never exactly
             return row.args + (ANY.oid,) * (len(actual) - len(row.args))
-    with suppress(TxndbError):
+    with ignoring_expected_errors():
         if name in SET_RETURNING:
             return tuple(
                 arg.type.oid for arg in set_returning(st, name, [Const(t, None) for t in actual], 0)[0]

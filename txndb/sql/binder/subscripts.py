@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 
 from txndb.datum import Datum
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
 from txndb.sql.binder.scope import BindsExprs
@@ -42,8 +42,8 @@ def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
     bound = binder.bind(node)
     try:
         return coerce(binder.st, bound, INT4, Coercion.ASSIGNMENT, position=node.pos)
-    except Exception as error:
-        if getattr(error, "code", "") != SqlState.DATATYPE_MISMATCH:
+    except SqlError as error:
+        if error.code != SqlState.DATATYPE_MISMATCH:
             raise
         raise sql_error(
             SqlState.DATATYPE_MISMATCH, "array subscript must have type integer", position=node.pos

@@ -594,7 +594,9 @@ class Codegen:
         yield_point(len(body) // 8)
         try:
             return define("\n".join(lines), self.namespace, "f")
-        except (SyntaxError, MemoryError, RecursionError):
+        except (SyntaxError, MemoryError, RecursionError) as error:
+            if isinstance(error, SyntaxError) and not error.msg.startswith("too many"):
+                raise  # The generated code is wrong. Only Python's limits on nesting are the statement's fault.
             raise sql_error(
                 SqlState.STATEMENT_TOO_COMPLEX, "expression is too complex", detail="It is nested too deeply."
             ) from None

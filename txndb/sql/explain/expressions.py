@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from txndb.datum import Datum
-from txndb.errors import TxndbError
+from txndb.errors import InternalError, TxndbError
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer.values import call, is_cheap
 from txndb.sql.parse import ast
@@ -114,6 +114,8 @@ class ExprPrinter:
             if expr.volatility == "i" and len(values) == len(expr.args):
                 try:
                     return Const(expr.type, call(expr, values, self._env))
+                except InternalError:
+                    raise
                 except TxndbError:
                     return expr  # the statement itself reports this, if it gets there
         return expr

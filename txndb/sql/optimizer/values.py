@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from txndb.datum import Datum
-from txndb.errors import TxndbError
+from txndb.errors import InternalError, TxndbError
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
@@ -82,6 +82,8 @@ class ParameterEstimate(msgspec.Struct, frozen=True):
         """Return the estimate, or the default if an input raises an error. Execution reports that error, if any."""
         try:
             return self.estimate(*[evaluate(params, env) for evaluate in self.inputs])
+        except InternalError:
+            raise
         except TxndbError:
             return self.default
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 
 from txndb.datum import Datum
-from txndb.errors import LockTimeoutError, TxndbError
+from txndb.errors import InternalError, LockTimeoutError, TxndbError
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, may_run_as_set
 from txndb.sql.executor.read_committed import RestartStatementError
 from txndb.sql.session.api import Result, command_tag
@@ -92,6 +92,8 @@ class _ToResults(Destination[list[Result]]):
                 with txn.nowait_scope():
                     outcomes = await executable.enter(x, ExecutionSet(executable, x, values).run)
             except (TxndbError, NotASetError, RestartStatementError, RecursionError) as error:
+                if isinstance(error, InternalError):
+                    raise  # Running the statements one by one would hide a bug of the set.
                 if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
                     raise
                 del notices[notice_count:]

@@ -7,9 +7,7 @@ its own is a separate tenant within that database.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-from txndb.errors import TxndbError
+from txndb.errors import ignoring_expected_errors
 from txndb.scheduler import Share
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc
 from txndb.sql.catalog.parameters import SETTINGS
@@ -37,7 +35,7 @@ def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
     for name in TENANT_SETTINGS:
         settings.defaults[name] = context.services.settings.get(name, SETTINGS[name].default)
     for setting in (*database_settings, *role_settings, *role_in_database_settings):
-        with suppress(TxndbError):  # Older releases stored these values without checking them.
+        with ignoring_expected_errors():  # Older releases stored these values without checking them.
             settings.defaults[setting.name] = settings.check(setting.name, setting.value)
     share = Share(
         role.id if role_settings or role_in_database_settings or not database_settings else 0,

@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple, Protocol
 
-from txndb.errors import TxndbError
+from txndb.errors import InternalError, TxndbError
 from txndb.scheduler import Scheduler
 from txndb.sql.catalog.descriptors import TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of
@@ -151,7 +151,9 @@ class Refresher:
     async def _run(self, to_store: list[int]) -> None:
         try:
             await self._round(to_store)
-        except TxndbError:  # the cluster is unavailable, and all work is still queued
+        except TxndbError as error:  # the cluster is unavailable, and all work is still queued
+            if isinstance(error, InternalError):
+                self._log(f"refreshing the statistics has failed with an internal error: {error.message}")
             self.is_behind, self._retry_us = True, self._now_us() + RETRY_US
         finally:
             self._running = False

@@ -18,10 +18,12 @@ from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import (
     AclItem,
     IndexDesc,
+    PublicationDesc,
     RoleDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
+    TypeDesc,
     ViewDesc,
 )
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
@@ -250,32 +252,36 @@ def _text_itself(env: EvalContext, expression: str, relation: int, pretty: bool 
     owner = match and by_oid(session_of(env), int(match[2]))
     if match is None or owner is None:
         return None if match else expression
-    try:
-        return _stored_expression(session_of(env), owner, match[1], int(match[3]), pretty)
-    except (LookupError, AttributeError):  # the object has changed since `expression` was read
+    return _stored_expression(session_of(env), owner, match[1], int(match[3]), pretty)
+
+
+def _stored_expression(
+    context: CatalogContext, owner: object, kind: str, key: int, pretty: bool
+) -> str | None:
+    """Return the SQL of an expression that belongs to a catalog object, or None if the object no longer has it."""
+    if kind == "FILTER" and isinstance(owner, PublicationDesc):
+        return filter_text(context, owner, key, pretty=pretty)
+    if kind == "CHECK" and isinstance(owner, TableDesc | TypeDesc) and key < len(owner.checks):
+        return definition_sql(context, owner.checks[key].expression, owner, pretty)
+    if not isinstance(owner, TableDesc | ViewDesc):
         return None
-
-
-def _stored_expression(context: CatalogContext, owner: Any, kind: str, key: int, pretty: bool) -> str | None:
-    match kind:
-        case "DEFAULT":
-            return default_text(
-                context, owner, {column.position: column for column in owner.columns}[key], pretty
-            )
-        case "PREDICATE":
-            return held_text(context, owner, key, pretty)
-        case "INDEX":
-            positions = {index.id: index for index in owner.indexes}[key].columns
-            return ", ".join(
-                held_text(context, owner, at, pretty) for at in positions if owner.column_at(at).hidden
-            )
-        case "FILTER":
-            return filter_text(context, owner, key, pretty=pretty)
-        case "CHECK":
-            return definition_sql(context, owner.checks[key].expression, owner, pretty)
-    policy = {policy.id: policy for policy in owner.policies}[key]
+    columns = {column.position: column for column in owner.columns}
+    if kind == "DEFAULT" and key in columns:
+        return default_text(context, owner, columns[key], pretty)
+    if not isinstance(owner, TableDesc):
+        return None
+    if kind == "PREDICATE" and key in columns:
+        return held_text(context, owner, key, pretty)
+    indexes = {index.id: index for index in owner.indexes}
+    if kind == "INDEX" and key in indexes:
+        return ", ".join(
+            held_text(context, owner, at, pretty) for at in indexes[key].columns if columns[at].hidden
+        )
+    policy = {policy.id: policy for policy in owner.policies}.get(key)
+    if kind not in ("USING", "WITHCHECK") or policy is None:
+        return None
     definition = policy.using if kind == "USING" else policy.check
-    return definition and definition_sql(context, definition, owner, pretty)
+    return None if definition is None else definition_sql(context, definition, owner, pretty)
 
 
 def _role_name(context: CatalogContext, oid: int) -> str:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from txndb.datum import Datum
-from txndb.errors import TxndbError
+from txndb.errors import SqlError
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type
@@ -85,7 +85,7 @@ def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] |
     try:
         common = list(map(show, found.common_values))
         bounds = list(map(show, found.histogram)) if has_histogram(type_) else []
-    except TxndbError:  # a value is the label of an enum that is newer than this transaction's catalog
+    except SqlError:  # a value is the label of an enum that is newer than this transaction's catalog
         return None, None, None
     return common or None, list(map(_real, found.common_frequencies)) or None, bounds or None
 

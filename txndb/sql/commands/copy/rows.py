@@ -6,10 +6,9 @@ An error reports its line of the file as an editor would count it: a line break 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
-from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
 from txndb.sql import types
 from txndb.sql.commands.copy.columns import column_parser
 from txndb.sql.commands.copy.fields import CsvFields, Field, FieldSplitter, TextFields
@@ -136,7 +135,7 @@ class RowReader:
 
     def _take(self, records: list[str], batch: RowBuffer) -> None:
         env = self._env
-        with suppress(TxndbError):  # the loop below raises it again, with its line
+        with ignoring_expected_errors():  # the loop below raises it again, with its line
             columns = self._fields.columns(records, len(self._names)) if self._names else None
             if columns is not None:
                 values = [parse(c, env) for parse, c in zip(self._column_parsers, columns, strict=True)]

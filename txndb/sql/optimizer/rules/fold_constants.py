@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.errors import InternalError, TxndbError
 from txndb.memory import SMALL_BYTES
 from txndb.sql.bridge import yield_point
 from txndb.sql.large_values import (
@@ -70,6 +70,8 @@ def _evaluate(call: Call) -> Expr:
         return Const(call.type, None)
     try:
         value = call.fn(*values)
+    except InternalError:
+        raise
     except TxndbError:
         return call
     # A cached plan must not hold a value that is much larger than its statement.
