@@ -182,6 +182,10 @@ class Triggers:
 
     def end(self) -> None:
         """Queue the AFTER STATEMENT triggers. Their calls that are still in the queue will be skipped."""
+        if (
+            self._capture() is None
+        ):  # A subscription's TRUNCATE has called `begin` with an earlier catalog's context.
+            self._captures[self._table.id, self._event] = TransitionCapture()
         for firing in self._of_statement("AFTER"):
             assert firing.capture is not None
             position = firing.capture.last_positions[firing.trigger.id] = len(self._queue)
