@@ -3,10 +3,13 @@
 import struct
 
 import pytest
+from msgspec.structs import replace
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.support.sql.harness import Database, error_of, run_async
+from txndb.client.target import parse_target
 from txndb.errors import ProtocolError, SqlError
+from txndb.shell.migrate.address import connection_string
 from txndb.sql.session.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.pgoutput import parse_message
@@ -19,6 +22,7 @@ from txndb.versions import Since
         r" host = a,b port=1,2 user='a \'b' password=sesame\ x dbname=c\\d",
         "postgresql://a%40b:sesame+%2F@[::1]:5,b:6/d%20b?sslmode=require&application_name=a+b",
         "postgres://?host=a&user=b&sslpassword=sesame",
+        "postgres://a:1?sesame=b@c/d?target_session_attrs=read-write&sslmode=allow",
     ],
 )
 def test_connection_string_is_parsed_as_in_libpq(text):
@@ -26,6 +30,30 @@ def test_connection_string_is_parsed_as_in_libpq(text):
     assert conninfo.values == conninfo_to_dict(text)
     assert "sesame" not in conninfo.without_secrets
     assert conninfo_to_dict(conninfo.without_secrets) | conninfo.secrets == conninfo.values
+
+
+def test_plus_in_a_parameter_is_a_space_only_for_the_driver():
+    url = "postgresql://me:a+b@host/db"
+    assert parse_target(url).password == Conninfo(url).secrets["password"] == "a+b"
+    assert parse_target(f"{url}?password=c+d").password == "c d"
+    assert Conninfo(f"{url}?password=c+d").secrets["password"] == "c+d"
+
+
+@pytest.mark.parametrize(
+    "parameters",
+    [
+        "password=a+'b%2B&target_session_attrs=primary&sslmode=allow",
+        "sslmode=require&sslnegotiation=direct&sslsni=0&sslcertmode=disable&sslcrldir=lists",
+        "ssl_min_protocol_version=TLSv1.3&ssl_max_protocol_version=TLSv1.3&channel_binding=require",
+    ],
+)
+def test_subscription_reads_the_drivers_address_as_the_driver_does(parameters):
+    target = parse_target(f"txndb://me@one,[::1]:5/db?{parameters}")
+    conninfo = Conninfo(connection_string(target, with_secrets=True))
+    assert tuple(address[:2] for address in conninfo.addresses) == target.hosts
+    assert conninfo.addresses == Conninfo("txndb://me@one,[::1]:5/db").addresses
+    assert parse_target(conninfo.without_secrets) == replace(target, password="")
+    assert conninfo.secrets.get("password", "") == target.password
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
+from txndb.connection_strings import meets_session_attrs
 from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import reason_of
 
@@ -27,19 +28,6 @@ _REFUSALS_PASSED: Final = frozenset(
     (SqlState.CANNOT_CONNECT_NOW, SqlState.ADMIN_SHUTDOWN, SqlState.TOO_MANY_CONNECTIONS)
 )
 """The SQLSTATEs of a host that is running but not accepting connections. After these errors, the next host is tried."""
-
-_UNFIT: Final = {
-    "read-write": ("default_transaction_read_only", "in_hot_standby"),
-    "primary": ("in_hot_standby",),
-}
-"""For a `target_session_attrs` value, the server parameters that disqualify a host if they are "on"."""
-_OPPOSITES: Final = {"read-only": "read-write", "standby": "primary"}
-
-
-def _fits(wanted: str, reported: dict[str, str]) -> bool:
-    if wanted in _OPPOSITES:
-        return not _fits(_OPPOSITES[wanted], reported)
-    return all(reported.get(name) != "on" for name in _UNFIT.get(wanted, ()))
 
 
 def more_telling(earlier: Error | None, later: Error) -> Error:
@@ -169,7 +157,7 @@ class TcpDialer:
         )
         parameters = {"database": target.database, **settings}
         await wire.start(target.user, target.password, parameters, target.tls.channel_binding)
-        if not _fits(target.session_attrs, wire.parameters):
+        if not meets_session_attrs(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.client.errors import InterfaceError
+from txndb.connection_strings import CHOICES, TLS_TEXT_KEYWORDS
 from txndb.platform import KEEPALIVE_IDLE
 
 TCP_OPTIONS: Final = {
@@ -21,21 +22,14 @@ _NUMBERS: Final = ("connect_timeout", "keepalives", *TCP_OPTIONS)
 _DIGITS_MAX: Final = 9
 _TEXTS: Final = (
     *("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name"),
-    *("sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir"),
+    *TLS_TEXT_KEYWORDS,
 )
 _CHOICES: Final = {
-    "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
+    **CHOICES,
     "load_balance_hosts": ("disable", "random"),
-    "sslmode": ("disable", "allow", "prefer", "require", "verify-ca", "verify-full"),
     "requiressl": ("0", "1"),
     "ssl": ("false", "true"),
-    "sslnegotiation": ("postgres", "direct"),
-    "sslsni": ("0", "1"),
-    "ssl_min_protocol_version": ("TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"),
-    "ssl_max_protocol_version": ("TLSv1.2", "TLSv1.3"),
-    "sslcertmode": ("disable", "allow"),
     "gssencmode": ("disable", "prefer"),
-    "channel_binding": ("disable", "prefer", "require"),
     "min_protocol_version": ("3.0",),
     "max_protocol_version": ("3.0", "3.2", "latest"),
 }

@@ -6,22 +6,27 @@ import os
 import re
 from contextlib import suppress
 from typing import Final, TypeAlias
-from urllib.parse import unquote
 
 import msgspec
 
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, check_parameter
 from txndb.client.tls_options import TlsOptions
-from txndb.keyword_strings import parse_keyword_string
+from txndb.connection_strings import (
+    PORT_MAX,
+    POSTGRES_PORT,
+    SCHEMES,
+    TXNDB_PORT,
+    Url,
+    UrlDialect,
+    parse_keyword_string,
+    parse_url,
+)
 
-DEFAULT_PORT: Final = 7432
+DEFAULT_PORT: Final = TXNDB_PORT
 DEFAULT_USER: Final = "root"
 DEFAULT_DATABASE: Final = "defaultdb"
 CONNECT_TIMEOUT_S: Final = 10.0
-_PORT_MAX: Final = 65535
-_SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
-_LIBPQ_PORT: Final = 5432
 _KNOWN_KEYWORDS: Final = KEYWORDS | {"application_name", "client_encoding", "options", "database"}
 _HOST: Final = r"(?:[\w.-]++|\[[0-9a-fA-F:]++\])"
 _ADDRESS: Final = rf"{_HOST}:\d++"
@@ -45,8 +50,6 @@ _SEMICOLON_KEYWORD: Final = re.compile(
     re.IGNORECASE,
 )
 """Together, these two match the connection strings of ADO.NET and ODBC."""
-_PORTS: Final = re.compile(r"(?:\[[^\[\]]*+\]|:\d*+(?=,|$)|[^:])*+")
-"""Matches a list of hosts whose ports are all numbers."""
 
 TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
@@ -90,9 +93,8 @@ def parse_target(target: TargetName | None) -> Target:
     if target is None or target == ":memory:":
         return Target()
     text = os.fsdecode(target)
-    for scheme in _SCHEMES:
-        if text.startswith(scheme):
-            return _parse_url(text[len(scheme) :], scheme)
+    if text.startswith(SCHEMES):
+        return _parse_url(text)
     if not os.path.isdir(os.path.join(text, "engine")):
         if text == ":memory:":
             return Target()
@@ -164,55 +166,27 @@ def _parse_keywords(text: str) -> Target:
         raise InterfaceError(
             "invalid connection string: write lower-case keywords, and separate them by spaces"
         )
-    return _cluster_target("", pairs, _LIBPQ_PORT)
+    return _cluster_target(Url([("", "")], pairs, POSTGRES_PORT))
 
 
-def _parse_url(rest: str, scheme: str) -> Target:
-    location, _, query = _with_escaped_login(rest).partition("?")
-    authority, _, database = location.partition("/")
-    credentials, at, host_list = authority.rpartition("@")
-    if "@" in database + query and not _PORTS.fullmatch(host_list):  # The "port" may be part of a password.
-        raise InterfaceError("invalid URL: a port is not a number, or a password is not percent-encoded")
-    user, _, password = credentials.partition(":") if at else ("", "", "")
-    pairs = [("user", unquote(user)), ("password", unquote(password)), ("dbname", unquote(database))]
-    pairs += [_parse_parameter(parameter) for parameter in query.split("&") if parameter]
-    return _cluster_target(host_list, pairs, DEFAULT_PORT if scheme == "txndb://" else _LIBPQ_PORT)
+def _parse_url(text: str) -> Target:
+    try:
+        url = parse_url(text, UrlDialect.DRIVER)
+    except ValueError as error:
+        raise InterfaceError(f"invalid URL: {error}") from None
+    return _cluster_target(url)
 
 
-def _with_escaped_login(rest: str) -> str:
-    """Percent-encode the question marks in a URL's login, where libpq allows them.
-
-    In `host:7432?user=me@example.com`, the text before the "@" is no login, although libpq reads it as one.
-    """
-    login, at, location = rest.partition("@")
-    hosts, _, query = login.partition("?")
-    if not at or "/" in login or ("=" in query and _PORTS.fullmatch(hosts)):
-        return rest
-    return f"{login.replace('?', '%3F')}@{location}"
-
-
-def _parse_parameter(parameter: str) -> tuple[str, str]:
-    """Decode a URL's `name=value`.
-
-    A "+" is a space for `urlencode`, and a plus sign for libpq. It is read as a space, except where it cannot be one:
-    in a value that writes its spaces as %20, and before the offset of a time zone.
-    """
-    name, _, value = parameter.partition("=")
-    if "%20" not in value:
-        value = re.sub(r"\+(?!\d)", " ", value) if name.lower() == "timezone" else value.replace("+", " ")
-    return unquote(name), unquote(value)
-
-
-def _cluster_target(host_list: str, pairs: list[tuple[str, str]], default_port: int) -> Target:
-    given = {name: value for name, value in pairs if name in KEYWORDS and value}
+def _cluster_target(url: Url) -> Target:
+    given = {name: value for name, value in url.pairs if name in KEYWORDS and value}
     for name, value in given.items():
         check_parameter(name, value)
-    settings = [pair for pair in pairs if pair[0] not in KEYWORDS]
+    settings = [pair for pair in url.pairs if pair[0] not in KEYWORDS]
     if fallback := given.get("fallback_application_name"):
         settings.insert(0, ("application_name", fallback))
     tcp_options = {option: int(given.get(name, 0)) for name, option in TCP_OPTIONS.items()}
     return Target(
-        hosts=_hosts(host_list, given, default_port),
+        hosts=_hosts(url, given),
         user=given.get("user", DEFAULT_USER),
         password=given.get("password", ""),
         database=given.get("dbname", DEFAULT_DATABASE),
@@ -223,36 +197,29 @@ def _cluster_target(host_list: str, pairs: list[tuple[str, str]], default_port: 
         keepalives=int(given.get("keepalives", 1)) != 0,
         tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
         tls=TlsOptions.of(given),
-        names=_names(host_list, given),
+        names=_names(url, given),
     )
 
 
-def _hosts(host_list: str, given: dict[str, str], default_port: int) -> tuple[tuple[str, int], ...]:
+def _hosts(url: Url, given: dict[str, str]) -> tuple[tuple[str, int], ...]:
     """Return the (host, port) pairs of a URL. As in libpq, the parameters `hostaddr`, `host` and `port` override the
     hosts and ports before the path, and a single port applies to all hosts.
     """
-    written = [_host_and_port(part) for part in host_list.split(",")]
     named = given.get("hostaddr") or given.get("host")
-    hosts = named.split(",") if named else [unquote(host) for host, _ in written]
-    ports = given["port"].split(",") if "port" in given else [port for _, port in written]
+    hosts = named.split(",") if named else [host for host, _ in url.hosts]
+    ports = given["port"].split(",") if "port" in given else [port for _, port in url.hosts]
     if len(ports) == 1:
         ports *= len(hosts)
     if len(ports) != len(hosts):
         raise InterfaceError(f"could not match {len(ports)} ports to {len(hosts)} hosts")
     for port in ports:
-        if port and not (port.isdecimal() and 0 < int(port) <= _PORT_MAX):
+        if port and not (port.isdecimal() and 0 < int(port) <= PORT_MAX):
             raise InterfaceError(f"{port!r} is not a port")
     return tuple(
-        (host or "127.0.0.1", int(port or default_port)) for host, port in zip(hosts, ports, strict=True)
+        (host or "127.0.0.1", int(port or url.default_port)) for host, port in zip(hosts, ports, strict=True)
     )
 
 
-def _names(host_list: str, given: dict[str, str]) -> tuple[str, ...]:
-    written = [unquote(_host_and_port(part)[0]) for part in host_list.split(",")]
-    names = given["host"].split(",") if "host" in given else written
+def _names(url: Url, given: dict[str, str]) -> tuple[str, ...]:
+    names = given["host"].split(",") if "host" in given else [host for host, _ in url.hosts]
     return tuple(names) if "hostaddr" in given and len(names) == len(given["hostaddr"].split(",")) else ()
-
-
-def _host_and_port(part: str) -> tuple[str, str]:
-    host, _, port = part[1:].partition("]") if part.startswith("[") else part.partition(":")
-    return host, port.removeprefix(":") if part.startswith("[") else port

@@ -54,7 +54,7 @@ class TlsOptions(ClientTls, frozen=True):
         try:
             stamps = tuple(stamp(path) for file in files if (path := self.find_file(*file)))
             context = self.new_context() if self.sslcrldir else _cached_context(self, stamps)
-            return Tunnel(context, host if context.check_hostname or self.sslsni != "0" else None)
+            return Tunnel(context, self.server_name(host))
         except (FileError, ValueError) as error:
             raise InterfaceError(
                 str(error), sqlstate=SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION

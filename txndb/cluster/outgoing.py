@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
-from typing import Final
+from collections.abc import AsyncIterator, Iterator
+from typing import Final, NamedTuple
 
 from txndb.cluster.environment import Environment, OutgoingSocket
 from txndb.cluster.options import NodeOptions
+from txndb.connection_strings import SESSION_ATTRS_PARAMETERS, meets_session_attrs
 from txndb.errors import ProtocolError, SqlError, sql_error
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
@@ -33,6 +34,25 @@ SILENCE_MAX_S: Final = 60.0
 _Message = backend.BackendMessage | Malformed
 
 
+class LoginAttempt(NamedTuple):
+    """One try to log in. It must use TLS unless `sslmode` is "disable" or "prefer"."""
+
+    address: Address
+    sslmode: str
+    session_attrs: str
+
+
+def _attempts(conninfo: Conninfo) -> Iterator[LoginAttempt]:
+    """Yield the tries in libpq's order, in which `allow` and `prefer-standby` each stand for two values."""
+    sslmode = conninfo.tls_parameters["sslmode"]
+    wanted = conninfo.values.get("target_session_attrs", "any")
+    for session_attrs in ("standby", "any") if wanted == "prefer-standby" else (wanted,):
+        for address in conninfo.addresses:
+            if sslmode == "allow":
+                yield LoginAttempt(address, "disable", session_attrs)
+            yield LoginAttempt(address, sslmode, session_attrs)
+
+
 async def open_connection(env: Environment, options: NodeOptions, conninfo: Conninfo) -> OutgoingConnection:
     """Log in to the first host that accepts the connection."""
     for address in conninfo.addresses:
@@ -43,16 +63,18 @@ async def open_connection(env: Environment, options: NodeOptions, conninfo: Conn
                 hint="Add it to the option --publishers of every node.",
             )
     failures = []
-    for address in conninfo.addresses:
+    for attempt in _attempts(conninfo):
+        address = attempt.address
         try:
             async with asyncio.timeout(conninfo.connect_timeout_s):
                 connection = OutgoingConnection(env, await env.connect(address.host, address.port))
-                await connection.start(conninfo, address, options.limits.message_bytes)
+                await connection.start(conninfo, attempt, options.limits.message_bytes)
                 return connection
         except (OSError, SqlError) as error:
             failures.append(f"{address}: {str(error) or 'timeout expired'}")
     raise PublisherError(
-        SqlState.CONNECTION_FAILURE, f"could not connect to the publisher: {'; '.join(failures)}"
+        SqlState.CONNECTION_FAILURE,
+        f"could not connect to the publisher: {'; '.join(dict.fromkeys(failures))}",
     )
 
 
@@ -91,19 +113,27 @@ class OutgoingConnection:
         self._parser.limit_messages(LOGIN_MESSAGE_BYTES_MAX)
         self._messages: deque[_Message] = deque()
         self._received_bytes = 0
+        self._reported: dict[str, str] = {}
+        """The server's values of the `SESSION_ATTRS_PARAMETERS`."""
 
-    async def start(self, conninfo: Conninfo, address: Address, message_bytes_max: int) -> None:
+    async def start(self, conninfo: Conninfo, attempt: LoginAttempt, message_bytes_max: int) -> None:
         try:
-            await self._log_in(conninfo, await self._negotiate_tls(conninfo, address))
+            await self._log_in(conninfo, await self._negotiate_tls(conninfo, attempt))
+            if not meets_session_attrs(attempt.session_attrs, self._reported):
+                raise ConnectionError(
+                    f"the server does not meet target_session_attrs={attempt.session_attrs}"
+                )
         except BaseException:
             self._socket.close()
             raise
         self._parser.limit_messages(message_bytes_max)
 
-    async def _negotiate_tls(self, conninfo: Conninfo, address: Address) -> bytes | None:
-        mode = conninfo.tls_parameters["sslmode"]
+    async def _negotiate_tls(self, conninfo: Conninfo, attempt: LoginAttempt) -> bytes | None:
+        address, mode, _ = attempt
         if mode == "disable":
             return None
+        if conninfo.tls_parameters.get("sslnegotiation") == "direct":
+            return await self._socket.start_tls(address.name, conninfo.tls_parameters)
         self._socket.send(frontend.ssl_request())
         answer = await self._socket.receive()
         if answer == b"S":
@@ -145,10 +175,12 @@ class OutgoingConnection:
             if not data:
                 raise _lost("the server closed it")
             self._received_bytes += len(data)
-            ignored = (backend.NoticeResponse, backend.ParameterStatus)
-            self._messages.extend(
-                message for message in self._parser.feed(data) if type(message) not in ignored
-            )
+            for message in self._parser.feed(data):
+                if isinstance(message, backend.ParameterStatus):
+                    if message.name in SESSION_ATTRS_PARAMETERS:
+                        self._reported[message.name] = message.value
+                elif not isinstance(message, backend.NoticeResponse):
+                    self._messages.append(message)
 
     async def _next(self) -> _Message:
         if not self._messages:

@@ -52,7 +52,8 @@ class TcpSocket:
         from txndb.tls.files import end_point  # It is slow to import.
 
         try:
-            tunnel = Tunnel(await asyncio.to_thread(ClientTls(**parameters).new_context), host)
+            tls = ClientTls(**parameters)
+            tunnel = Tunnel(await asyncio.to_thread(tls.new_context), tls.server_name(host))
             received = b""
             while not tunnel.handshake(received):
                 self.send(tunnel.take_output())

@@ -32,6 +32,10 @@ class ClientTls(msgspec.Struct, frozen=True):
         """Return the file for a parameter. A subclass may fall back to the file that libpq calls `default_name`."""
         return Path(given) if given else None
 
+    def server_name(self, host: str) -> str | None:
+        """Return the name to send in the handshake, which `sslsni=0` omits unless the certificate must have it."""
+        return host if self.sslmode == "verify-full" or self.sslsni != "0" else None
+
     def new_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = self.sslmode == "verify-full"

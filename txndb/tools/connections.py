@@ -15,7 +15,7 @@ from txndb.client.dial import TcpDialer
 from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
 from txndb.client.wire import RawResult, chunks_of
-from txndb.keyword_strings import parse_keyword_string
+from txndb.connection_strings import parse_keyword_string
 from txndb.pgwire import frontend
 
 _RUN: Final = frontend.execute("") + frontend.SYNC

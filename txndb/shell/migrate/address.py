@@ -7,6 +7,7 @@ from msgspec.structs import asdict
 from txndb.client import InterfaceError
 from txndb.client.target import Target, parse_target
 from txndb.client.tls_options import TlsOptions
+from txndb.connection_strings import format_keyword_string, without_secrets
 from txndb.shell.migrate.errors import MigrationError
 
 
@@ -37,10 +38,5 @@ def connection_string(address: Target, *, with_secrets: bool) -> str:
         "target_session_attrs": "" if address.session_attrs == "any" else address.session_attrs,
         **{name: value for name, value in asdict(address.tls).items() if value != defaults[name]},
     }
-    if not with_secrets:
-        values |= {"password": "", "sslpassword": ""}
-    return " ".join(f"{name}={_quoted(value)}" for name, value in values.items() if value)
-
-
-def _quoted(value: str) -> str:
-    return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
+    given = {name: value for name, value in values.items() if value}
+    return format_keyword_string(given if with_secrets else without_secrets(given))

@@ -1,4 +1,4 @@
-"""Parses a subscription's connection string, in either of libpq's syntaxes (rule X27).
+"""Checks a subscription's connection string, and derives the parameters of its connection (rule X27).
 
 Unlike the driver, this takes nothing from the environment and refuses unknown keywords. Errors quote no value, because
 a misplaced quote can turn any value into a part of the password (rule X28).
@@ -6,28 +6,43 @@ a misplaced quote can turn any value into a part of the password (rule X28).
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
-from urllib.parse import unquote
 
+from txndb.connection_strings import (
+    CHOICES,
+    PORT_MAX,
+    POSTGRES_PORT,
+    SCHEMES,
+    SECRET_KEYWORDS,
+    TLS_TEXT_KEYWORDS,
+    UrlDialect,
+    format_keyword_string,
+    parse_keyword_string,
+    parse_url,
+    without_secrets,
+)
 from txndb.errors import SqlError, sql_error
-from txndb.keyword_strings import parse_keyword_string
 from txndb.sqlstate import SqlState
 
 CONNINFO_CHARS_MAX: Final = 8192
-DEFAULT_PORT: Final = "5432"
 DEFAULT_CONNECT_TIMEOUT_S: Final = "10"
-_PORT_MAX: Final = 65535
-_SECRETS: Final = ("password", "sslpassword")
-_CHOICES: Final = {
-    "sslmode": ("disable", "prefer", "require", "verify-ca", "verify-full"),
-    "channel_binding": ("disable", "prefer", "require"),
-}
 _KEYWORDS: Final = (
-    *("host", "hostaddr", "port", "dbname", "user", "connect_timeout", "application_name", "options"),
-    *("sslrootcert", "sslcert", "sslkey", "sslcrl", *_CHOICES, *_SECRETS),
+    *(
+        "host",
+        "hostaddr",
+        "port",
+        "dbname",
+        "user",
+        "password",
+        "connect_timeout",
+        "application_name",
+        "options",
+    ),
+    *TLS_TEXT_KEYWORDS,
+    *CHOICES,
 )
+_OPTIONAL_TLS_MODES: Final = ("disable", "allow", "prefer")
 _SESSION_SETTINGS: Final = {
     "client_encoding": "UTF8",
     "datestyle": "ISO",
@@ -37,11 +52,10 @@ _SESSION_SETTINGS: Final = {
     "standard_conforming_strings": "on",
     "row_security": "off",
     "statement_timeout": "0",
+    "lock_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
 }
 """These make values unambiguous (rule X24). A policy that would hide rows from a copy causes an error instead."""
-
-_URL: Final = re.compile(r"postgres(?:ql)?://(?:([^@/]*+)@)?([^@/?]*+)(?:/([^@?]*+))?(?:\?(.*+))?", re.DOTALL)
 
 
 class Address(NamedTuple):
@@ -61,7 +75,7 @@ class Conninfo:
         if len(text) > CONNINFO_CHARS_MAX:
             raise _invalid(f"it has more than {CONNINFO_CHARS_MAX} characters")
         self._text = text
-        self._pairs = list(_parse_url(text) if text.startswith("postgres") else _parse_keywords(text))
+        self._pairs = _parse(text)
         given = {name: value for name, value in dict(self._pairs).items() if value}
         self.values = {**(defaults or {}), **given}
         _check(self.values)
@@ -71,15 +85,13 @@ class Conninfo:
 
     @property
     def secrets(self) -> dict[str, str]:
-        return {name: self.values[name] for name in _SECRETS if name in self.values}
+        return {name: self.values[name] for name in SECRET_KEYWORDS if name in self.values}
 
     @property
     def without_secrets(self) -> str:
-        if not any(value for name, value in self._pairs if name in _SECRETS):
+        if not any(value for name, value in self._pairs if name in SECRET_KEYWORDS):
             return self._text
-        return " ".join(
-            f"{name}={_quote(value)}" for name, value in self.values.items() if name not in _SECRETS
-        )
+        return format_keyword_string(without_secrets(self.values))
 
     @property
     def tls_parameters(self) -> dict[str, str]:
@@ -99,45 +111,17 @@ def _invalid(reason: str, hint: str = "") -> SqlError:
     return sql_error(SqlState.SYNTAX_ERROR, f"invalid connection string: {reason}", hint=hint)
 
 
-def _quote(value: str) -> str:
-    escaped = value.replace("\\", "\\\\").replace("'", "\\'")
-    return value if escaped.split() == [value] else f"'{escaped}'"
-
-
-def _parse_keywords(text: str) -> list[tuple[str, str]]:
+def _parse(text: str) -> list[tuple[str, str]]:
     try:
-        return parse_keyword_string(text)
+        if not text.startswith(SCHEMES):
+            return parse_keyword_string(text)
+        url = parse_url(text, UrlDialect.LIBPQ)
     except ValueError as error:
         raise _invalid(str(error)) from None
-
-
-def _parse_url(text: str) -> Iterator[tuple[str, str]]:
-    match = _URL.fullmatch(text)
-    if match is None:
-        raise _invalid(
-            "the URL is malformed", "Percent-encode special characters, such as @ and / in a password."
-        )
-    credentials, authority, database, query = match.groups("")
-    user, _, password = credentials.partition(":")
-    hosts, ports = zip(*map(_split_port, authority.split(",")), strict=True)
-    parts = {
-        "host": ",".join(hosts),
-        "port": ",".join(ports),
-        "dbname": database,
-        "user": user,
-        "password": password,
-    }
-    yield from ((name, unquote(value)) for name, value in parts.items())
-    for parameter in filter(None, query.split("&")):
-        name, separator, value = parameter.partition("=")
-        if not separator:
-            raise _invalid("a parameter of the URL has no value")
-        yield unquote(name), unquote(value)
-
-
-def _split_port(text: str) -> tuple[str, str]:
-    host, _, port = text[1:].partition("]") if text.startswith("[") else text.partition(":")
-    return host, port.removeprefix(":")
+    omitted_port = "" if url.default_port == POSTGRES_PORT else str(url.default_port)
+    hosts = ",".join(host for host, _ in url.hosts)
+    ports = ",".join(port or omitted_port for _, port in url.hosts)
+    return [("host", hosts), ("port", ports), *url.pairs]
 
 
 def _check(values: Mapping[str, str]) -> None:
@@ -146,19 +130,21 @@ def _check(values: Mapping[str, str]) -> None:
             raise _invalid(
                 f'the keyword "{name}" is not supported', f"The keywords are {', '.join(_KEYWORDS)}."
             )
-        if name in _CHOICES and value not in _CHOICES[name]:
-            raise _invalid(f"{name} must be one of {', '.join(_CHOICES[name])}")
+        if name in CHOICES and value not in CHOICES[name]:
+            raise _invalid(f"{name} must be one of {', '.join(CHOICES[name])}")
         if "\0" in value:
             raise _invalid(f"{name} contains a zero byte")
     if "user" not in values:
         raise _invalid("it must name a user")
     if values.get("sslrootcert") == "system" and values.get("sslmode") != "verify-full":
         raise _invalid("sslrootcert=system needs sslmode=verify-full")
+    if values.get("sslnegotiation") == "direct" and values.get("sslmode", "prefer") in _OPTIONAL_TLS_MODES:
+        raise _invalid("sslnegotiation=direct needs sslmode=require, verify-ca or verify-full")
 
 
 def _number(name: str, text: str) -> int:
-    if not (text.isdecimal() and len(text) <= len(str(_PORT_MAX)) and int(text) <= _PORT_MAX):
-        raise _invalid(f"{name} must be a whole number up to {_PORT_MAX}")
+    if not (text.isdecimal() and len(text) <= len(str(PORT_MAX)) and int(text) <= PORT_MAX):
+        raise _invalid(f"{name} must be a whole number up to {PORT_MAX}")
     return int(text)
 
 
@@ -173,6 +159,6 @@ def _addresses(values: Mapping[str, str]) -> list[Address]:
     if not len(hosts) == len(names) == len(ports):
         raise _invalid("the lists of hosts and ports differ in length")
     return [
-        Address(host, _number("port", port or DEFAULT_PORT), name)
+        Address(host, _number("port", port or str(POSTGRES_PORT)), name)
         for host, port, name in zip(hosts, ports, names, strict=True)
     ]
