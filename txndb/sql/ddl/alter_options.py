@@ -13,16 +13,11 @@ from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import column_of
-from txndb.sql.ddl.options import record, with_parameters, with_persistence
+from txndb.sql.ddl.options import record, with_column_storage, with_parameters, with_persistence
 from txndb.sql.parse import ast
-from txndb.sql.system.builtin import type_facts
 from txndb.sqlstate import SqlState
 
 _STATISTICS_MAX: Final = 10_000
-_LETTERS: Final = {
-    "STORAGE": {"plain": "p", "external": "e", "extended": "x", "main": "m"},
-    "COMPRESSION": {"default": "", "pglz": "p", "lz4": "l"},
-}
 
 
 async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -> TableDesc:
@@ -40,14 +35,7 @@ async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetCo
         if value > _STATISTICS_MAX:
             c.warn(f"lowering statistics target to {_STATISTICS_MAX}", SqlState.INVALID_PARAMETER_VALUE)
         return with_column(table, record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
-    letter = _LETTERS[action.name].get(value)
-    if letter is None:
-        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {action.name.lower()} "{value}"')
-    if value not in ("plain", "default") and type_facts(column.type_oid).storage == "p":
-        raise FeatureNotSupportedError(
-            f'the type of column "{column.name}" does not support {action.name} {value}'
-        )
-    return with_column(table, record(c, column, **{f"att{action.name.lower()}": letter}))
+    return with_column(table, with_column_storage(c, column, action.name, value))
 
 
 async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersistence) -> TableDesc:

@@ -56,6 +56,12 @@ def _must_be_free(found: TypeDesc, name: str) -> None:
 
 
 def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> TypeDesc:
+    if node.storage or node.compression:
+        raise sql_error(
+            SqlState.SYNTAX_ERROR,
+            "an attribute of a type cannot have STORAGE or COMPRESSION",
+            position=node.pos,
+        )
     if node.constraints:
         raise sql_error(
             SqlState.SYNTAX_ERROR,

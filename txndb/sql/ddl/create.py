@@ -23,16 +23,18 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     copied,
     rowid_key,
+    undefined_column,
 )
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.ddl.index_columns import move_index_columns
 from txndb.sql.ddl.lookup import find_table
-from txndb.sql.ddl.options import with_persistence, with_storage
+from txndb.sql.ddl.options import with_column_storage, with_persistence, with_storage
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
 from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
@@ -81,6 +83,13 @@ class _TableBuilder:
         column, sequence = add_sequence(self.c, self, column, next(self.ids), self.taken, options)
         self.sequences.append(sequence)
         return column
+
+    def set_not_null(self, name: str) -> None:
+        if not any(column.name == name for column in self.columns):
+            raise undefined_column(self.name, name)
+        self.columns = [
+            replace(column, not_null=True) if column.name == name else column for column in self.columns
+        ]
 
     def refuse_column_name(self, name: str) -> None:
         if any(column.name == name for column in self.columns):
@@ -285,6 +294,8 @@ def make_column(
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:
                 c.needs("generated columns", constraint.pos)
+                if constraint.is_virtual:
+                    c.warn(warning("definitions", "virtual", "VIRTUAL"))
                 generated = Draft(constraint.expr)
                 continue
             _check_identity(definition, of, constraint, oid, serial=serial, repeated=bool(identity))
@@ -304,6 +315,9 @@ def make_column(
         fields=stored_fields(c.catalog, oid),
     )
     made = with_collation(c, made, named_collation(c, definition.collation, oid))
+    for name, value in (("STORAGE", definition.storage), ("COMPRESSION", definition.compression)):
+        if value is not None:
+            made = with_column_storage(c, made, name, value)
     for default in (one for one in definition.constraints if isinstance(one, ast.DefaultValue)):
         if serial or made.default is not None:
             message = f"multiple default values specified for {of}"
@@ -459,6 +473,8 @@ def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[st
             _check(table, node, columns)
         case ast.ForeignKey():
             table.foreign_keys.append(node)
+        case ast.TableNotNull():
+            table.set_not_null(node.column)
         case _:
             raise FeatureNotSupportedError("this constraint is not supported", position=node.pos)
 

@@ -6,7 +6,7 @@ They are validated as in PostgreSQL, and recorded so that the system catalogs ca
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -27,11 +27,16 @@ from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
+from txndb.sql.system.builtin import type_facts
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
+_STORAGE_LETTERS: Final = {
+    "STORAGE": {"plain": "p", "external": "e", "extended": "x", "main": "m"},
+    "COMPRESSION": {"default": "", "pglz": "p", "lz4": "l"},
+}
 
 
 def record(c: DdlContext, desc: T, **values: Any) -> T:
@@ -149,3 +154,13 @@ def with_key_options(
             )
     given = {"indcollation": collations, "indclass": classes}
     return record(c, index, **{name: tuple(oids) for name, oids in given.items() if any(oids)})
+
+
+def with_column_storage(c: DdlContext, column: ColumnDesc, name: str, value: str) -> ColumnDesc:
+    """Record a column's STORAGE or COMPRESSION."""
+    letter = _STORAGE_LETTERS[name].get(value)
+    if letter is None:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {name.lower()} "{value}"')
+    if value not in ("plain", "default") and type_facts(column.type_oid).storage == "p":
+        raise FeatureNotSupportedError(f'the type of column "{column.name}" does not support {name} {value}')
+    return record(c, column, **{f"att{name.lower()}": letter})

@@ -123,7 +123,7 @@ async def _join(c: DdlContext, name: str, options: dict[str, Any]) -> None:
     await grant_role(c, GrantRole(True, options.get("in", ()), (name,)))
     for key in ("admins", "members"):
         if key in options:
-            await grant_role(c, GrantRole(True, (name,), options[key], key == "admins"))
+            await grant_role(c, GrantRole(True, (name,), options[key], admin=key == "admins" or None))
 
 
 async def alter_role(c: DdlContext, node: AlterRole) -> str:
@@ -216,14 +216,36 @@ async def grant_role(c: DdlContext, node: GrantRole) -> str:
                     SqlState.INSUFFICIENT_PRIVILEGE, f'must have admin option on role "{role.name}"'
                 )
             if node.gives:
-                _add_member(c, role, found, Membership(role.id, grantor.id, node.admin))
+                _check_membership_options(node, found)
+                _add_member(c, role, found, grantor, admin=node.admin)
             else:
-                _remove_member(c, role, found, only_admin=node.admin)
+                _remove_member(c, role, found, only_admin=bool(node.admin))
     return node.tag or ("GRANT ROLE" if node.gives else "REVOKE ROLE")
 
 
-def _add_member(c: DdlContext, role: RoleDesc, member: RoleDesc, made: Membership) -> None:
-    if made.grantor_id != c.info.role_id:
+def _check_membership_options(node: GrantRole, member: RoleDesc) -> None:
+    """Accept the options of PostgreSQL 16 only if they describe what a membership does in PostgreSQL 15."""
+    if not node.may_set_role:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            "a membership with SET FALSE is not supported",
+            hint="Every member of a role may SET ROLE to it.",
+        )
+    if node.inherits not in (None, member.inherit):
+        attribute = "INHERIT" if member.inherit else "NOINHERIT"
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"a membership with INHERIT {str(node.inherits).upper()} is not supported "
+            f'for role "{member.name}", which has the attribute {attribute}',
+            hint="A role inherits the privileges of all its roles, or of none.",
+        )
+
+
+def _add_member(
+    c: DdlContext, role: RoleDesc, member: RoleDesc, grantor: RoleDesc, *, admin: bool | None
+) -> None:
+    """If `admin` is None, an existing membership keeps its admin option."""
+    if grantor.id != c.info.role_id:
         c.acl_checker.must_be_superuser("set grantor")
     if role.id == DATABASE_OWNER_ID:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot have explicit members')
@@ -232,11 +254,11 @@ def _add_member(c: DdlContext, role: RoleDesc, member: RoleDesc, made: Membershi
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
         )
-    if any(one.role_id == role.id and one.admin >= made.admin for one in member.memberships):
+    if any(one.role_id == role.id and admin in (None, one.admin) for one in member.memberships):
         c.note(f'role "{member.name}" is already a member of role "{role.name}"')
         return
     others = (one for one in member.memberships if one.role_id != role.id)
-    c.apply([replace(member, memberships=(*others, made))])
+    c.apply([replace(member, memberships=(*others, Membership(role.id, grantor.id, bool(admin))))])
 
 
 def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, *, only_admin: bool) -> None:

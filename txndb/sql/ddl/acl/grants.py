@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     undefined_column,
 )
+from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.roles import find_role, grantee_id
@@ -44,6 +45,9 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
+
+_MAINTAIN: Final = "maintain"
+"""This privilege of PostgreSQL 17 is accepted without effect, so that a dump keeps the others of its statement."""
 
 
 def _kind(node: Grant) -> str:
@@ -55,6 +59,10 @@ def _kind(node: Grant) -> str:
 def _letters(privilege: Privilege, kind: str, also: str = "") -> str:
     if privilege.word == "all":
         return ALL[kind]
+    if privilege.word == _MAINTAIN:
+        if kind != "table":
+            raise sql_error(SqlState.INVALID_GRANT_OPERATION, f"invalid privilege type MAINTAIN for {kind}")
+        return ""
     letter = LETTERS.get(privilege.word.upper())
     if letter is None:
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized privilege type "{privilege.word}"')
@@ -122,6 +130,8 @@ class _AclChange:
         self._grantees = [grantee_id(c, name) for name in node.roles]
         if node.gives and node.option and PUBLIC in self._grantees:
             raise sql_error(SqlState.INVALID_GRANT_OPERATION, "grant options can only be granted to roles")
+        if node.gives and any(privilege.word == _MAINTAIN for privilege in node.privileges):
+            c.warn(warning("definitions", "maintain", "MAINTAIN"))
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
         """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""

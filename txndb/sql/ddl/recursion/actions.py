@@ -266,4 +266,6 @@ def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
         ast.TypeName((type_by_oid(column.type_oid).name,)) if serial else written.type,
         tuple(said),
         written.collation,
+        written.storage,
+        written.compression,
     )

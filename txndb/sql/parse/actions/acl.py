@@ -117,10 +117,26 @@ def grant_role(
     pos: int,
     roles: list[Privilege],
     members: list[str],
-    admin: Token | None,
+    options: list[RoleOption] | None,
     by: str | None,
 ) -> GrantRole:
-    return GrantRole(True, _role_names(roles), tuple(members), admin is not None, by, pos=pos)
+    given = {option.name: option.value for option in options or ()}
+    return GrantRole(
+        True,
+        _role_names(roles),
+        tuple(members),
+        admin=given.get("admin"),
+        inherits=given.get("inherit"),
+        may_set_role=given.get("set", True),
+        grantor=by,
+        pos=pos,
+    )
+
+
+def membership_option(ctx: ParseContext, pos: int, name: str, value: bool) -> RoleOption:
+    if name not in ("admin", "inherit", "set"):
+        raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized role option "{name}"', position=pos)
+    return RoleOption(name, value, pos=pos)
 
 
 def revoke_role(

@@ -67,7 +67,10 @@ def split(
 
 
 def add_constraint(ctx: ParseContext, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
-    return ast.AddConstraint(constraints[0], pos=pos)
+    (constraint,) = constraints
+    if isinstance(constraint, ast.TableNotNull):
+        return ast.SetNotNull(constraint.column, not_null=True, pos=pos)
+    return ast.AddConstraint(constraint, pos=pos)
 
 
 def add_identity(

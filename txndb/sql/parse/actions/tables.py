@@ -60,12 +60,26 @@ _KINDS: Final[dict[type, str]] = {
 }
 
 
-not_null = NodeBuilder(ast.NotNull, name=None)
 null_allowed = NodeBuilder(ast.NotNull, name=None, negated=True)
 default_value = NodeBuilder(ast.DefaultValue, "expr", name=None)
 check = NodeBuilder(ast.Check, "_open expr _close no_inherit", name=None)
 table_primary_index = NodeBuilder(ast.PrimaryKey, "using_index", name=None)
 table_unique_index = NodeBuilder(ast.Unique, "using_index", name=None)
+
+
+def not_null(ctx: ParseContext, pos: int, no_inherit: bool | None) -> ast.Constraint:
+    _refuse_no_inherit(no_inherit, pos)
+    return ast.NotNull(None, pos=pos)
+
+
+def table_not_null(ctx: ParseContext, pos: int, column: Token, no_inherit: bool | None) -> ast.Constraint:
+    _refuse_no_inherit(no_inherit, pos)
+    return ast.TableNotNull(None, column.value, pos=pos)
+
+
+def _refuse_no_inherit(no_inherit: bool | None, pos: int) -> None:
+    if no_inherit:
+        unsupported("NOT NULL with NO INHERIT is", pos)
 
 
 def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
@@ -250,9 +264,18 @@ def _collation(items: list[Any]) -> ast.Name | None:
 
 
 def column_def(
-    ctx: ParseContext, pos: int, name: Token, type_: ast.TypeName, items: list[Any] | None
+    ctx: ParseContext,
+    pos: int,
+    name: Token,
+    type_: ast.TypeName,
+    storage: str | None,
+    compression: str | None,
+    items: list[Any] | None,
 ) -> ast.ColumnDef:
-    return ast.ColumnDef(name.value, type_, _constraints(items or []), _collation(items or []), pos=pos)
+    constraints = _constraints(items or [])
+    return ast.ColumnDef(
+        name.value, type_, constraints, _collation(items or []), storage, compression, pos=pos
+    )
 
 
 def column_collate(ctx: ParseContext, pos: int, name: ast.Name) -> Collation:
@@ -333,12 +356,16 @@ def identity(
     )
 
 
-def generated(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
+def generated(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.Generated:
     if not always:
         raise sql_error(
             SqlState.SYNTAX_ERROR, "for a generated column, GENERATED ALWAYS must be specified", position=pos
         )
     return ast.Generated(None, True, expr, pos=pos)
+
+
+def generated_virtual(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
+    return msgspec.structs.replace(generated(ctx, pos, always, expr), is_virtual=True)
 
 
 def attribute(ctx: ParseContext, pos: int, *words: Token) -> Attribute:

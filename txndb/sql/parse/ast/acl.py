@@ -46,12 +46,17 @@ class DropRole(ast.Statement, frozen=True, eq=False):
 
 
 class GrantRole(ast.Statement, frozen=True, eq=False):
-    """GRANT or REVOKE of role membership. `admin` stands for WITH ADMIN OPTION or ADMIN OPTION FOR."""
+    """GRANT or REVOKE of role membership. `admin` stands for WITH ADMIN or ADMIN OPTION FOR.
+
+    `admin` and `inherits` are None for a GRANT that does not mention them.
+    """
 
     gives: bool
     roles: tuple[str, ...]
     members: tuple[str, ...]
-    admin: bool = False
+    admin: bool | None = None
+    inherits: bool | None = None
+    may_set_role: bool = True
     grantor: str | None = None
     tag: str = ""
 

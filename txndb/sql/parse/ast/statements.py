@@ -36,6 +36,12 @@ class NotNull(Constraint, frozen=True, eq=False):
     negated: bool = False
 
 
+class TableNotNull(Constraint, frozen=True, eq=False):
+    """NOT NULL as a table constraint, which can also name an inherited column."""
+
+    column: str
+
+
 class DefaultValue(Constraint, frozen=True, eq=False):
     expr: Expr
 
@@ -92,12 +98,13 @@ class ForeignKey(Constraint, frozen=True, eq=False):
 class Generated(Constraint, frozen=True, eq=False):
     """An identity column or a generated column.
 
-    `expr` is None for GENERATED {ALWAYS | BY DEFAULT} AS IDENTITY, and is set for GENERATED ALWAYS AS (expr) STORED.
+    `expr` is None for GENERATED {ALWAYS | BY DEFAULT} AS IDENTITY, and is set for GENERATED ALWAYS AS (expr).
     """
 
     always: bool
     expr: Expr | None = None
     options: SequenceOptions | None = None
+    is_virtual: bool = False
 
 
 class ColumnDef(Node, frozen=True, eq=False):
@@ -105,6 +112,8 @@ class ColumnDef(Node, frozen=True, eq=False):
     type: TypeName
     constraints: tuple[Constraint, ...] = ()
     collation: Name | None = None
+    storage: str | None = None
+    compression: str | None = None
 
 
 class StorageParameter(Node, frozen=True, eq=False):
