@@ -7,6 +7,7 @@ import pytest
 from txndb.client import Error
 from txndb.sim.broken import without
 from txndb.sql.commands.subscriptions import table_copy
+from txndb.sql.commands.subscriptions.finder import RowFinder
 from txndb.sql.jobs import claims
 from txndb.testing.world import SimulatedCluster
 
@@ -91,6 +92,25 @@ def test_unique_violation_stops_the_subscription_until_the_failing_transaction_i
     pair.until("error IS NULL AND missing_updates = 1 AND missing_deletes = 1 AND lag_seconds = 0")
     assert pair.sub("TABLE t") == [(1, 1), (3, 0), (4, 1)]
     assert pair.sub("SELECT subskiplsn::text FROM pg_subscription") == [("0/0",)]
+
+
+def test_deletions_between_insertions_share_the_scans_of_a_table_without_a_key(pair, monkeypatch):
+    pair.both("CREATE TABLE queue (n int); ALTER TABLE queue REPLICA IDENTITY FULL")
+    pair.subscribe()
+    pair.sub("ALTER SUBSCRIPTION s DISABLE")
+    for number in range(40):
+        pair.pub(f"INSERT INTO queue VALUES ({number}), ({number}); DELETE FROM queue WHERE n = {number - 2}")
+    scans = []
+
+    def find_and_count(finder, probes, x, find=RowFinder.find):
+        scans.append(len(probes))
+        return find(finder, probes, x)
+
+    monkeypatch.setattr(RowFinder, "find", find_and_count)
+    pair.sub("ALTER SUBSCRIPTION s ENABLE")
+    pair.assert_same("queue")
+    assert sum(scans) == 76
+    assert len(scans) < 10
 
 
 def test_subscription_retries_until_a_missing_column_is_added_to_the_subscriber(pair):

@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
 
+import psycopg
 import pytest
 
 from tests.support.postgres.records import Mode, Records
-from tests.support.postgres.server import NOT_INSTALLED, find_postgres, temporary_postgres
+from tests.support.postgres.server import (
+    NEWEST_VERSION,
+    NOT_INSTALLED,
+    REFERENCE_VERSION,
+    find_postgres,
+    not_installed,
+    temporary_postgres,
+)
 
-MARKERS_BY_FIXTURE = {"postgres_url": "live_postgres", "postgres_mode": "recorded"}
+MARKERS_BY_FIXTURE = {
+    "postgres_url": "live_postgres",
+    "peer_url": "live_postgres",
+    "postgres_mode": "recorded",
+}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -42,6 +56,36 @@ def postgres_url() -> Iterator[str]:
         pytest.skip(NOT_INSTALLED)
     with temporary_postgres() as url:
         yield url
+
+
+@pytest.fixture(scope="session")
+def start_peer() -> Iterator[Callable[[int], str]]:
+    """Yield a function that returns the URL of a version's server, which it starts at the first call."""
+    with ExitStack() as servers:
+
+        @cache
+        def start(version: int) -> str:
+            if find_postgres(version) is None:
+                pytest.skip(not_installed(version))
+            url = servers.enter_context(temporary_postgres(version))
+            with psycopg.connect(url, autocommit=True) as admin:
+                for setting in ("wal_retrieve_retry_interval", "wal_writer_delay"):
+                    admin.execute(f"ALTER SYSTEM SET {setting} = '20ms'")
+                admin.execute("SELECT pg_reload_conf()")
+            return url
+
+        yield start
+
+
+@pytest.fixture(params=[REFERENCE_VERSION, NEWEST_VERSION])
+def peer_version(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture
+def peer_url(start_peer: Callable[[int], str], peer_version: int) -> str:
+    """The URL of a PostgreSQL server to replicate with. The test runs once for each version."""
+    return start_peer(peer_version)
 
 
 @pytest.fixture(scope="session")

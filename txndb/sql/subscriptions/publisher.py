@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.subscriptions.connection import Connection, PublisherError, TextRow
@@ -16,7 +16,26 @@ from txndb.sqlstate import SqlState
 
 ROW_FILTERS_SINCE: Final = 150_000
 """The `server_version_num` from which publications have column lists and row filters."""
+GENERATED_COLUMNS_SINCE: Final = 180_000
+"""The `server_version_num` from which publications can include stored generated columns."""
+_PREPARE_SESSION: Final = """SELECT current_setting('server_version_num'),
+    CASE WHEN current_setting('transaction_timeout', true) <> '0'
+        THEN set_config('transaction_timeout', '0', false) END,
+    CASE WHEN current_setting('idle_session_timeout', true) <> '0'
+        THEN set_config('idle_session_timeout', '0', false) END,
+    CASE WHEN scale(1::money::numeric) = 2 THEN set_config('lc_monetary', 'C', false) END"""
+"""Older servers lack these timeouts, and would refuse them at login.
+
+The type money stores the currency's smallest unit, and the C locale takes that for a hundredth. A locale with another
+unit is therefore kept. Its amounts then fail to parse, instead of arriving with the wrong value.
+"""
 _RELATIONS: Final = "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
+
+
+class ColumnName(NamedTuple):
+    schema: str
+    table: str
+    column: str
 
 
 def quote_name(*parts: str) -> str:
@@ -33,6 +52,11 @@ class Publisher:
         self.connection = connection
         self._publications = publications
         self._is_subscribed = f"pubname IN ({', '.join(map(quote_literal, publications))})"
+        self._version_number = 0
+
+    async def prepare_session(self) -> None:
+        """Learn the server's version, and change the settings that depend on the server. Call this first."""
+        self._version_number = parse_text(INT8, (await self._row(_PREPARE_SESSION, 1))[0])
 
     async def _rows(self, sql: str, width: int) -> list[TextRow]:
         rows = await self.connection.query(sql)
@@ -99,24 +123,34 @@ class Publisher:
             ORDER BY 1, 2"""
         return await self._rows(query, 2)
 
-    async def start_table_copy(self, schema: str, name: str) -> Relation:
-        """Start a COPY of a table's published columns and rows."""
+    async def generated_columns(self) -> frozenset[ColumnName]:
+        """Return the generated columns that the publications send."""
+        if self._version_number < GENERATED_COLUMNS_SINCE:
+            return frozenset()
+        query = f"""SELECT DISTINCT nspname, relname, attname FROM {_RELATIONS} JOIN pg_attribute ON attrelid = c.oid
+            JOIN pg_publication_tables ON schemaname = nspname AND tablename = relname AND attname = ANY (attnames)
+            WHERE attgenerated = 's' AND {self._is_subscribed}"""
+        return frozenset(ColumnName(*row) for row in await self._rows(query, 3))
+
+    async def start_table_copy(self, schema: str, name: str, generated_here: Collection[str]) -> Relation:
+        """Start a COPY of a table's published columns and rows, without the columns that both sides generate."""
         table = quote_name(schema, name)
         oid = f"{quote_literal(table)}::regclass"
-        kind, has_filters = await self._row(
-            f"SELECT relkind, current_setting('server_version_num')::int >= {ROW_FILTERS_SINCE} "
-            f"FROM pg_class WHERE oid = {oid}",
+        (kind,) = await self._row(f"SELECT relkind FROM pg_class WHERE oid = {oid}", 1)
+        column_test, row_test = "true", "true"
+        if self._version_number >= ROW_FILTERS_SINCE:
+            column_test, row_test = await self._restrictions(schema, name)
+        rows = await self._rows(
+            f"SELECT attname, attgenerated FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 "
+            f"AND NOT attisdropped AND {column_test} ORDER BY attnum",
             2,
         )
-        column_test, row_test = (
-            await self._restrictions(schema, name) if has_filters == "t" else ("true", "true")
+        sends_generated = self._version_number >= GENERATED_COLUMNS_SINCE
+        columns = tuple(
+            column
+            for column, generation in rows
+            if not generation or (generation == "s" and sends_generated and column not in generated_here)
         )
-        rows = await self._rows(
-            f"SELECT attname FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped "
-            f"AND attgenerated = '' AND {column_test} ORDER BY attnum",
-            1,
-        )
-        columns = tuple(column for (column,) in rows)
         source = table if kind == "p" else f"ONLY {table}"
         await self.connection.start_copy(
             f"COPY (SELECT {', '.join(map(quote_name, columns))} FROM {source} WHERE {row_test}) TO STDOUT"

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import (
+    Collection,
     Sequence,
 )
 from functools import partial
@@ -41,6 +42,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError
 from txndb.sql.subscriptions.pgoutput import Relation, RowChange, Truncate, parse_message
+from txndb.sql.subscriptions.publisher import ColumnName
 from txndb.sql.subscriptions.receiver import SourceTransaction
 from txndb.sql.subscriptions.state import (
     Checkpoint,
@@ -56,9 +58,13 @@ PENDING_BYTES_MAX: Final = 1024 * 1024
 class Applier:
     """Applies the transactions of one connection."""
 
-    def __init__(self, session: Session, checkpoint: Checkpoint) -> None:
+    def __init__(
+        self, session: Session, checkpoint: Checkpoint, generated: Collection[ColumnName] = ()
+    ) -> None:
+        """`generated` has the generated columns that the publisher sends."""
         self._session = session
         self._checkpoint = checkpoint
+        self._generated = generated
         self._targets: dict[int, Target] = {}
         self.last_attempt: Attempt | None = None
 
@@ -80,7 +86,7 @@ class Applier:
     async def _attempt(self, waiting: Sequence[SourceTransaction], block: Block) -> Progress:
         checkpoint = self._checkpoint
         txn = block.write_txn("a subscription")
-        attempt = Attempt(self._session, block, checkpoint, self._targets)
+        attempt = Attempt(self._session, block, checkpoint, self._targets, self._generated)
         self.last_attempt = attempt
         progress = replace(checkpoint.progress, lsn=await attempt.run(waiting), skips=attempt.skips)
         await checkpoint.fence(txn)
@@ -114,12 +120,18 @@ class Attempt:
     """One attempt of a local transaction."""
 
     def __init__(
-        self, session: Session, block: Block, checkpoint: Checkpoint, targets: dict[int, Target]
+        self,
+        session: Session,
+        block: Block,
+        checkpoint: Checkpoint,
+        targets: dict[int, Target],
+        generated: Collection[ColumnName],
     ) -> None:
         self._session = session
         self._block = block
         self._members = checkpoint.members
         self._targets = targets
+        self._generated = generated
         self._destinations: dict[Relation, _Destination] = {}
         self._pending: defaultdict[int, list[tuple[Target, RowChange]]] = defaultdict(list)
         self._pending_rows = 0
@@ -177,7 +189,7 @@ class Attempt:
             or not target.executable.inputs.unchanged_in(catalog)
         ):
             with as_owner(self._session, self._block, table):
-                target = Target(self._session, catalog, table, relation)
+                target = Target(self._session, catalog, table, relation, self._generated)
             self._targets[table.id] = target
         self._block.use(target.executable.uses)
         destination.target = target

@@ -72,7 +72,9 @@ async def connected(
     conninfo = Conninfo(subscription.connection, {"application_name": subscription.name, **secrets.values})
     connection = await session.services.admin.connect(conninfo)
     try:
-        yield Publisher(connection, subscription.publications)
+        publisher = Publisher(connection, subscription.publications)
+        await publisher.prepare_session()
+        yield publisher
     finally:
         connection.close()
 

@@ -54,6 +54,9 @@ class RowFinder:
             (index for index in usable if index.unique and required.issuperset(index.columns)), None
         )
         self._narrowing = max(usable, key=lambda index: (index.unique, len(index.columns)), default=None)
+        self.searched_positions = known if self.unique is None else set(self.unique.columns)
+        """The columns that a probe must have."""
+        self.scans_table = not usable
         self.widest_bytes = 0
         """The size of the largest row of the last search."""
 

@@ -78,7 +78,8 @@ class TableCopy:
         await transactions.autocommit(self._stage)
         slot_name = f"txndb_copy_{self._session.services.random_bytes(8).hex()}"
         snapshot_lsn = await publisher.begin_snapshot(slot_name)
-        relation = await publisher.start_table_copy(self._schema_name, self._table.name)
+        generated = [column.name for column in self._table.columns if column.generated is not None]
+        relation = await publisher.start_table_copy(self._schema_name, self._table.name, generated)
         _, target = await transactions.autocommit(partial(self._compile, relation))
         batches = self._read(publisher, target)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
+from itertools import compress
 from typing import Final
 
 from txndb.datum import Datum
@@ -29,7 +31,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.physical import InsertPlan
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import UNCHANGED, Cells, Relation
-from txndb.sql.subscriptions.publisher import quote_name
+from txndb.sql.subscriptions.publisher import ColumnName, quote_name
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import text_parser
 from txndb.sqlstate import SqlState
@@ -37,28 +39,52 @@ from txndb.sqlstate import SqlState
 FIRST_RUN_ROWS: Final = 16
 
 
-def _local_columns(relation: Relation, table: TableDesc) -> list[ColumnDesc]:
-    writable = {name: column for name, column in visible_columns(table).items() if column.generated is None}
-    if missing := [quote_name(name) for name in relation.columns if name not in writable]:
+def _local_columns(
+    relation: Relation, table: TableDesc, generated: Collection[ColumnName]
+) -> list[ColumnDesc]:
+    """Return the columns that store the published values.
+
+    A column that both sides generate is left out and computed here, unless rows can be found only by its value.
+    """
+    columns = visible_columns(table)
+    writable = {name: column for name, column in columns.items() if column.generated is None}
+    key = () if relation.identity == relation.columns else relation.identity
+    recomputed = {
+        name
+        for name in columns
+        if name not in writable and name not in key and (relation.schema, relation.name, name) in generated
+    }
+    names = [name for name in relation.columns if name not in recomputed]
+    if missing := [quote_name(name) for name in names if name not in writable]:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             f'logical replication target relation "{relation}" is missing replicated columns: {", ".join(missing)}',
         )
-    return [writable[name] for name in relation.columns]
+    return [writable[name] for name in names]
 
 
 class Target:
     """The compiled parts of an INSERT of the published columns, which also serve updates and deletions.
 
-    *Values* are parsed cells, in the publisher's order of columns.
+    *Values* are parsed cells, one for each of `columns`, which are in the publisher's order.
     """
 
-    def __init__(self, session: Session, catalog: Catalog, table: TableDesc, relation: Relation) -> None:
+    def __init__(
+        self,
+        session: Session,
+        catalog: Catalog,
+        table: TableDesc,
+        relation: Relation,
+        generated: Collection[ColumnName] = (),
+    ) -> None:
+        """`generated` has the generated columns that the publisher sends."""
         self.table = table
         self.relation = relation
-        self.columns = _local_columns(relation, table)
+        self.columns = _local_columns(relation, table, generated)
+        self._names = tuple(column.name for column in self.columns)
+        self._is_stored = [name in self._names for name in relation.columns]
         self._parsers = [text_parser(column_type(column)) for column in self.columns]
-        self._identity = [relation.columns.index(name) for name in relation.identity]
+        self._identity = [name for name in relation.identity if name in self._names]
         self.executable = self._plan(session, catalog)
         plan = self.executable.plan.root
         assert isinstance(plan, InsertPlan)
@@ -74,10 +100,11 @@ class Target:
         self.tables = with_partitions(catalog, table)
         self.hierarchy_id = [table, *ancestors_of(catalog, table)][-1].id
         self.fires_triggers = fires_row_triggers(self.tables)
-        self._identity_selects_partition = all(
-            part.column in relation.identity for level in self.tables for part in level.partition_key
-        )
+        partition_key = [part.column for level in self.tables for part in level.partition_key]
+        self._identity_selects_partition = all(name in self._identity for name in partition_key)
+        self._partition_key = [number for number, name in enumerate(self._names) if name in partition_key]
         self._finders: dict[ResultRelation, RowFinder] = {}
+        self._probed: dict[ResultRelation, list[int]] = {}
         self._positions: dict[ResultRelation, list[int]] = {}
         self.run_rows = FIRST_RUN_ROWS
         """How many rows to look up at once. It adapts to their width."""
@@ -89,14 +116,14 @@ class Target:
         bind_context = BindContext(recording, session.context.info, session.services.virtual, [], session.env)
         bind_context.required_privileges.with_policies = False
         name = ast.Name((self.relation.schema, self.relation.name), oid=self.table.id)
-        plan = plan_statement(bind_context, insert_statement(name, self.relation.columns))
+        plan = plan_statement(bind_context, insert_statement(name, self._names))
         executable = Executable(recording.tracking(None), plan, frozenset(uses))
         executable.inputs = CacheInputs(recording)
         return executable
 
     def finder(self, stored_in: ResultRelation) -> RowFinder:
         if stored_in not in self._finders:
-            self._finders[stored_in] = RowFinder(stored_in.codec, self.relation.identity)
+            self._finders[stored_in] = RowFinder(stored_in.codec, self._identity)
         return self._finders[stored_in]
 
     def positions(self, stored_in: ResultRelation) -> list[int]:
@@ -108,11 +135,13 @@ class Target:
         return self._positions[stored_in]
 
     def parse(self, cells: Cells, env: EvalContext) -> Row:
-        if len(cells) != len(self._parsers):
+        if len(cells) != len(self._is_stored):
             raise ProtocolError(
                 f'the publisher sent a row with the wrong number of columns for "{self.relation}": '
-                f"expected {len(self._parsers)}, got {len(cells)}"
+                f"expected {len(self._is_stored)}, got {len(cells)}"
             )
+        if len(cells) > len(self._parsers):
+            cells = list(compress(cells, self._is_stored))
         return tuple(
             [
                 parse(cell, env) if type(cell) is str else cell
@@ -121,10 +150,21 @@ class Target:
         )
 
     def probe(self, stored_in: ResultRelation, values: Row) -> Row:
-        """Return a row that has only the replica identity."""
+        """Return a row that has only those columns of the replica identity by which the table is searched.
+
+        The others may be missing. PostgreSQL announces the identity of a published root, but sends the partition's.
+        """
+        if stored_in not in self._probed:
+            searched = self.finder(stored_in).searched_positions
+            self._probed[stored_in] = [
+                number for number, position in enumerate(self.positions(stored_in)) if position in searched
+            ]
+        return self._partial_row(stored_in, values, self._probed[stored_in])
+
+    def _partial_row(self, stored_in: ResultRelation, values: Row, numbers: Sequence[int]) -> Row:
         cells: list[Datum] = [None] * stored_in.codec.width
         positions = self.positions(stored_in)
-        for number in self._identity:
+        for number in numbers:
             if values[number] is UNCHANGED:
                 raise ProtocolError(
                     f'the publisher omitted a value of the replica identity of "{self.relation}"'
@@ -151,7 +191,7 @@ class Target:
         if not self._identity_selects_partition:
             return [self.router.child(table.id) for table in self.tables if not table.strategy]
         try:
-            return [self.router.route(self.probe(self.root, values), x)]
+            return [self.router.route(self._partial_row(self.root, values, self._partition_key), x)]
         except SqlError as error:
             if error.code != SqlState.CHECK_VIOLATION:
                 raise

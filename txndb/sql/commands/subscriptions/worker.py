@@ -236,12 +236,13 @@ class Worker:
 
     async def _stream(self, subscription: SubscriptionDesc, publisher: Publisher) -> None:
         services = self._services
+        generated = await publisher.generated_columns()
         await publisher.start_stream(subscription.slot_name, self._checkpoint.progress.lsn)
         receiver = Receiver(
             publisher.connection, self._checkpoint, services.budget, services.wall_us, subscription.skip_lsn
         )
         self._receiver = receiver
-        self._applier = Applier(self._session, self._checkpoint)
+        self._applier = Applier(self._session, self._checkpoint, generated)
         applying = partial(self._keep_applying, receiver, subscription.skip_lsn)
         try:
             await _run_together(

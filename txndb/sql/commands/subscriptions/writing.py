@@ -64,6 +64,8 @@ class TableWriter:
         self._x = x
         self._skips = skips
         self._current: Sequence[RowChange] = ()
+        self._scanned: Matches | None = None
+        """The rows that one scan has found for several runs. Each run adds the rows that it writes."""
 
     def failed_key(self, error: TxndbError) -> str:
         """Return the replica identity of the change that caused an error, or "" if the error does not tell."""
@@ -83,14 +85,18 @@ class TableWriter:
             window = changes[: target.run_rows]
             del changes[: len(window)]
             runs = [list(run) for _, run in groupby(window, key=attrgetter("message.event"))]
-            if len(runs) > 2:
+            shares_scan = len(runs) > 2 and self._scans_for_each_run()
+            if shares_scan:
+                self._scanned = await self._scan(window)
+            elif len(runs) > 2:
                 await self._prefetch(window)
             for run in runs:
                 self._current = [change.message for change in run]
                 await self._write_run(run)
                 await self._x.yield_to_loop(ROW_WORK * len(run))
+            self._scanned = None
             widest_bytes = target.finder(target.root).widest_bytes
-            rows_max = PREFETCHED_ROWS_MAX if len(runs) > 2 else CHANGED_AT_ONCE
+            rows_max = PREFETCHED_ROWS_MAX if len(runs) > 2 and not shares_scan else CHANGED_AT_ONCE
             target.run_rows = min(2 * target.run_rows, rows_max, 1 + RUN_BYTES // (1 + widest_bytes))
 
     def _parse(self, message: RowChange) -> _Change:
@@ -106,6 +112,34 @@ class TableWriter:
             )
         new = () if message.new is None else target.parse(message.new, self._x.env)
         return _Change(message, new if message.old is None else target.parse(message.old, self._x.env), new)
+
+    def _scans_for_each_run(self) -> bool:
+        target = self._target
+        return target.router is None and not target.fires_triggers and target.finder(target.root).scans_table
+
+    async def _scan(self, changes: list[_Change]) -> Matches:
+        """Find the rows of several short runs with one scan of the table."""
+        target = self._target
+        probes = [
+            target.probe(target.root, change.identity)
+            for change in changes
+            if change.message.event != "INSERT"
+        ]
+        _, matches = await target.finder(target.root).find(probes, self._x)
+        return matches
+
+    async def _find(self, run: list[_Change]) -> tuple[list[Hashable], Matches]:
+        target = self._target
+        finder = target.finder(target.root)
+        probes = [target.probe(target.root, change.identity) for change in run]
+        if self._scanned is None:
+            return await finder.find(probes, self._x)
+        return [finder.key_of(probe, self._x.env) for probe in probes], self._scanned
+
+    def _add_matches(self, matches: Matches, written: Rows) -> None:
+        key_of = self._target.finder(self._target.root).key_of
+        for row in written:
+            matches[key_of(row, self._x.env)].append(row)
 
     async def _prefetch(self, changes: list[_Change]) -> None:
         """Lock and read the rows of several short runs in one round."""
@@ -125,8 +159,7 @@ class TableWriter:
                 await self._modify_one(change)
                 await self._x.yield_to_loop(REQUEST_ROWS)
         else:
-            probes = [target.probe(target.root, change.identity) for change in run]
-            keys, matches = await target.finder(target.root).find(probes, self._x)
+            keys, matches = await self._find(run)
             await (self._update(run, keys, matches) if event == "UPDATE" else self._delete(keys, matches))
         await run_after_checks(self._x)
 
@@ -153,7 +186,9 @@ class TableWriter:
                 await self._insert_one(row)
                 await x.yield_to_loop(REQUEST_ROWS)
         elif target.router is None:
-            await target.root.insert(rows, x)
+            written = await target.root.insert(rows, x)
+            if self._scanned is not None:
+                self._add_matches(self._scanned, written)
         else:
             await target.router.insert(rows, x, is_returning=False)
 
@@ -177,8 +212,7 @@ class TableWriter:
         unwritten: set[Hashable] = set()
         for change, key in zip(run, keys, strict=True):
             if key in unwritten:
-                for row in await self._replace(old, new):
-                    matches[key_of(row, env)].append(row)
+                self._add_matches(matches, await self._replace(old, new))
                 old = []
                 new = []
                 unwritten.clear()
@@ -193,7 +227,9 @@ class TableWriter:
             else:
                 unwritten.add(new_key)
         if old:
-            await self._replace(old, new)
+            written = await self._replace(old, new)
+            if self._scanned is not None and not may_repeat:
+                self._add_matches(matches, written)
 
     async def _replace(self, old: Rows, new: Rows) -> Rows:
         written = await self._target.root.update(old, new, self._x, in_place=False)
