@@ -1,61 +1,130 @@
-"""Compares the rows of tables in two databases. Each server computes its own checksums, so no rows are transferred."""
+"""Compares the rows of a table in two databases. Each server computes checksums, so few rows are transferred."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-import click
-
 from txndb.client.results import Row
 from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.display import counted, tracked
-from txndb.shell.migrate.errors import MigrationError
-from txndb.sql.types.text.strings import quote_ident
+from txndb.shell.migrate.display import counted
+from txndb.shell.migrate.structure import Difference
 
-_COLUMNS: Final = """SELECT attname FROM pg_attribute
-    WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+EXAMPLES_MAX: Final = 3
+"""The number of columns of a table for which a differing row is searched. Each search reads the table again."""
+LISTED_ROWS_MAX: Final = 5000
+DIGITS_PER_ROUND: Final = 3
+DIGITS_MAX: Final = 12
+KEY_CHARS_MAX: Final = 200
 
 
-def compare_tables(source: Database, target: Database, tables: Sequence[str]) -> None:
-    """Raise `MigrationError` unless the tables have the same rows on both sides."""
-    differences = []
-    row_count = 0
-    for table in tracked(tables, "Comparing tables"):
-        columns = source.column(_COLUMNS, table)
-        if missing := set(columns) - set(target.column(_COLUMNS, table)):
-            differences.append(f"  - {table} lacks the column {min(missing)} on the target")
-            continue
-        (count, checksum), (target_count, target_checksum) = _on_both(
-            source, target, _checksum_query(table, columns)
+def _text(columns: Sequence[str]) -> str:
+    return f"ROW({', '.join(columns)})::text"
+
+
+def _digest(columns: Sequence[str]) -> str:
+    return f"md5(convert_to({_text(columns)}, 'UTF8'))"
+
+
+def _checksum(columns: Sequence[str]) -> str:
+    """Return an expression for the sum of the rows' 64-bit hashes, which ignores their order."""
+    return f"sum(('x' || left({_digest(columns)}, 16))::bit(64)::bigint)"
+
+
+class RowComparison:
+    """The comparison of one table. All names are quoted."""
+
+    def __init__(
+        self, source: Database, target: Database, table: str, columns: Sequence[str], key: Sequence[str]
+    ) -> None:
+        """`key` has those of the `columns` that identify a row, or is empty."""
+        self._source = source
+        self._target = target
+        self._table = table
+        self._columns = columns
+        self._key = key
+        self.row_count = 0
+
+    def differences(self, excused: Sequence[str], *, with_examples: bool) -> Iterator[Difference]:
+        """Compare the table. Each of the `excused` columns is compared apart, so that it hides no other difference."""
+        checksums = [_checksum(self._columns), *(_checksum([*self._key, column]) for column in excused)]
+        [(self.row_count, *old)], [(target_count, *new)] = self._on_both(["count(*)", *checksums])
+        if self.row_count != target_count:
+            text = f"has {counted(self.row_count, 'row')} on the source and {target_count:,} on the target"
+            yield self._difference("", text, self._key or self._columns if with_examples else ())
+            return
+        if old[0] != new[0]:
+            yield from self._differing_values(with_examples=with_examples)
+        for column, old_checksum, new_checksum in zip(excused, old[1:], new[1:], strict=True):
+            if old_checksum != new_checksum:
+                yield self._difference(column, f"has different values in the column {column}", ())
+
+    def _differing_values(self, *, with_examples: bool) -> Iterator[Difference]:
+        key = self._key
+        others = [column for column in self._columns if column not in key]
+        [(old_keys, *old)], [(new_keys, *new)] = self._on_both(
+            [_checksum(key), *(_checksum([*key, column]) for column in others)]
         )
-        row_count += count
-        if count != target_count:
-            differences.append(
-                f"  - {table} has {counted(count, 'row')} on the source and {target_count:,} on the target"
+        differing = [
+            column for column, *checksums in zip(others, old, new, strict=True) if len(set(checksums)) > 1
+        ]
+        if old_keys != new_keys or not differing:
+            yield self._difference("", "has different rows", key or self._columns if with_examples else ())
+            return
+        for number, column in enumerate(differing):
+            compared = [*key, column] if key else self._columns
+            text = f"has different values in the column {column}"
+            yield self._difference(column, text, compared if with_examples and number < EXAMPLES_MAX else ())
+
+    def _difference(self, column: str, text: str, compared: Sequence[str]) -> Difference:
+        """Describe a difference, with a row that differs in the `compared` columns unless these are empty."""
+        example = self._example(compared) if compared else ""
+        return Difference(self._table, column, f"{self._table} {text}{example}")
+
+    def _example(self, compared: Sequence[str]) -> str:
+        """Find a differing row by ever longer prefixes of the hash of its key, which needs no common sort order."""
+        key = self._key or self._columns
+        digest = _digest(key)
+        prefix = ""
+        row_count = LISTED_ROWS_MAX + 1
+        while row_count > LISTED_ROWS_MAX and len(prefix) < DIGITS_MAX:
+            longer_prefix = f"left({digest}, {len(prefix) + DIGITS_PER_ROUND})"
+            prefix, *counts = self._differing_group(
+                longer_prefix, compared, f"starts_with({digest}, '{prefix}')"
             )
-        elif checksum != target_checksum:
-            differences.append(f"  - {table} has different values")
-    if differences:
-        raise MigrationError("the databases differ, so there was no cutover:", *differences)
-    click.echo(
-        f"The checksums of {counted(len(tables), 'table')} with {counted(row_count, 'row')} are equal."
-    )
+            if not prefix:  # Someone has written to the table meanwhile.
+                return ""
+            row_count = max(counts)
+        shown = f"left({_text(key)}, {KEY_CHARS_MAX})"
+        values, source_count, target_count = self._differing_group(
+            shown, compared, f"starts_with({digest}, '{prefix}')"
+        )
+        row = f"({', '.join(key)})={values}"
+        if source_count == target_count:
+            return f", for example at {row}" if values else ""
+        return (
+            f", for example at {row}, which the {'target' if source_count > target_count else 'source'} lacks"
+        )
 
+    def _differing_group(self, group: str, compared: Sequence[str], condition: str) -> tuple[str, int, int]:
+        """Return a value of the expression `group` whose rows differ, or "", and their number on each side."""
+        old, new = (
+            {value: (count, checksum) for value, count, checksum in rows}
+            for rows in self._on_both(
+                [group, "count(*)", _checksum(compared)], f"WHERE {condition} GROUP BY 1"
+            )
+        )
+        value = min((value for value in old | new if old.get(value) != new.get(value)), default="")
+        return value, old.get(value, (0, 0))[0], new.get(value, (0, 0))[0]
 
-def _checksum_query(table: str, columns: Sequence[str]) -> str:
-    """Return a query for the number of rows and the sum of their 64-bit hashes, which ignores their order."""
-    digest = f"md5(convert_to(ROW({', '.join(map(quote_ident, columns))})::text, 'UTF8'))"
-    return f"SELECT count(*), sum(('x' || left({digest}, 16))::bit(64)::bigint) FROM ONLY {table}"
-
-
-def _on_both(source: Database, target: Database, query: str) -> tuple[Row, Row]:
-    """Run a query on both sides at once, because the application is down meanwhile."""
-    with ThreadPoolExecutor(1) as pool:
-        target_rows = pool.submit(target.rows, query)
-        try:
-            return source.rows(query)[0], target_rows.result()[0]
-        finally:
-            if not target_rows.done():
-                target.connection.cancel()
+    def _on_both(self, expressions: Sequence[str], clauses: str = "") -> tuple[list[Row], list[Row]]:
+        """Run a query on both sides at once, because the application is down meanwhile."""
+        query = f"SELECT {', '.join(expressions)} FROM ONLY {self._table} {clauses}"
+        with ThreadPoolExecutor(1) as pool:
+            target_rows = pool.submit(self._target.rows, query)
+            try:
+                return self._source.rows(query), target_rows.result()
+            finally:
+                if not target_rows.done():
+                    self._target.connection.cancel()

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from typing import Final
 
@@ -15,11 +14,10 @@ from txndb.server.cli import fail
 from txndb.shell.migrate import watch
 from txndb.shell.migrate.cutover import abandon, cut_over
 from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.errors import MigrationError, StatementError
+from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.migrate.migration import Migration
-from txndb.shell.migrate.report import make_report, print_report
+from txndb.shell.migrate.report import check
 from txndb.shell.migrate.start import start
-from txndb.sqlstate import SqlState
 
 INTERRUPTED_EXIT_CODE: Final = 130
 _LOCK_ID: Final = int.from_bytes(b"txndbmig")
@@ -35,6 +33,7 @@ class _Options(msgspec.Struct, frozen=True):
     cutover: bool
     way_back: bool
     timeout: int
+    accepted: tuple[str, ...]
     abandon: bool
     yes: bool
 
@@ -60,6 +59,13 @@ class _Options(msgspec.Struct, frozen=True):
     metavar="SECONDS",
     help="How long --cutover waits for the last change.",
 )
+@click.option(
+    "--accept-difference",
+    "accepted",
+    multiple=True,
+    metavar="NAME",
+    help="Let --cutover go on although this table, column or type differs. It can be given several times.",
+)
 @click.option("--abandon", is_flag=True, help="Stop replicating, and remove what was added to the source.")
 @click.option(
     "--source-address", metavar="URL", help="The source's URL for the target's server, if it differs."
@@ -83,6 +89,8 @@ def command(**given: object) -> None:
         raise click.UsageError("Give only one of --check, --no-follow, --cutover and --abandon.")
     if options.way_back and not options.cutover:
         raise click.UsageError("--way-back needs --cutover.")
+    if options.accepted and not options.cutover:
+        raise click.UsageError("--accept-difference needs --cutover.")
     if options.target_address and not options.way_back:
         raise click.UsageError("--target-address needs --way-back.")
     try:
@@ -101,13 +109,19 @@ def command(**given: object) -> None:
 
 def _run(source: Database, target: Database, options: _Options) -> None:
     confirm = partial(_confirm, is_accepted=options.yes)
-    with _exclusively(target):
+    with target.exclusively(_LOCK_ID):
         migration = Migration.between(source, target)
         if options.check:
-            print_report(make_report(source, target), source)
+            check(migration)
             return
         if options.cutover:
-            cut_over(migration, confirm, with_way_back=options.way_back, timeout_s=options.timeout)
+            cut_over(
+                migration,
+                confirm,
+                with_way_back=options.way_back,
+                timeout_s=options.timeout,
+                accepted=options.accepted,
+            )
             return
         if options.abandon:
             abandon(migration, confirm)
@@ -118,19 +132,6 @@ def _run(source: Database, target: Database, options: _Options) -> None:
     click.echo("To switch, stop the application and repeat this command with --cutover.")
     if not options.no_follow:
         watch.follow(migration)
-
-
-@contextmanager
-def _exclusively(target: Database) -> Iterator[None]:
-    """Keep other runs from changing the migration. After an error, closing the connection releases the lock."""
-    try:
-        target.run("SET LOCAL lock_timeout = '2s'", f"SELECT pg_advisory_lock({_LOCK_ID})")
-    except StatementError as error:
-        if error.sqlstate != SqlState.LOCK_NOT_AVAILABLE:
-            raise
-        raise MigrationError("another txndb migrate is working on this target") from None
-    yield
-    target.run(f"SELECT pg_advisory_unlock({_LOCK_ID})")
 
 
 def _confirm(question: str, *, is_accepted: bool) -> None:

@@ -1,59 +1,98 @@
 """Ends a migration, by a cutover (rule X26) or by abandoning it.
 
-A cutover stops the replication only after every check has passed. Until then, the application can return to the source.
+A cutover ends the replication only after every check has passed, every lock is held and the way back is ready. Until
+then, the application can return to the source.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import click
 from msgspec.structs import replace
 
-from txndb.shell.migrate.checksums import compare_tables
+from txndb.shell.migrate.comparison import compare_databases
 from txndb.shell.migrate.database import APPLICATION_NAME
-from txndb.shell.migrate.display import counted, print_list, status_line, tracked
+from txndb.shell.migrate.display import counted, print_list, tracked
 from txndb.shell.migrate.errors import MigrationError, StatementError
+from txndb.shell.migrate.identities import print_identity_changes
+from txndb.shell.migrate.late_writes import watching_for_writes
 from txndb.shell.migrate.migration import Migration, Phase, State
-from txndb.shell.migrate.report import check_may_replicate, print_identity_changes
+from txndb.shell.migrate.obstacles import check_may_publish, check_servers
 from txndb.shell.migrate.schema import load_schema
 from txndb.shell.migrate.start import Confirm
+from txndb.shell.migrate.subscriber import print_stopping_truncations, stopping_changes, stopping_truncations
 from txndb.shell.migrate.watch import wait_for_changes
-from txndb.sqlstate import SqlState
 
 _CLIENTS: Final = """SELECT usename, application_name, count(*) FROM pg_stat_activity
     WHERE datname = current_database() AND backend_type = 'client backend' AND application_name <> %s
         AND pid NOT IN (SELECT pid FROM pg_stat_replication)
     GROUP BY 1, 2 ORDER BY 1, 2"""
-_ROW_CHANGES: Final = """SELECT count(*)
-    FROM pg_logical_slot_peek_binary_changes(%s, NULL, NULL, 'proto_version', '1', 'publication_names', %s)
-    WHERE chr(get_byte(data, 0)) IN ('I', 'U', 'D', 'T')"""
 _NO_MIGRATION: Final = "no migration from this source to this target is in progress"
+_ENDED: Final = "The replication has ended. Repeat the command to finish the cutover."
 
 
-def cut_over(migration: Migration, confirm: Confirm, *, with_way_back: bool, timeout_s: float) -> None:
+def cut_over(
+    migration: Migration,
+    confirm: Confirm,
+    *,
+    with_way_back: bool,
+    timeout_s: float,
+    accepted: Collection[str],
+) -> None:
+    """`accepted` names the tables, columns and types that may differ."""
     state = migration.state()
     if state is None:
         raise MigrationError(_NO_MIGRATION, "It has not been started, or has already ended.")
     _check_complete(migration, state)
+    way_back = migration.way_back()
     if with_way_back:
-        check_may_replicate(migration.target, migration.source)
-        print_identity_changes(migration.target, migration.shared_tables())
+        _check_way_back(way_back)
     _print_clients(migration)
     confirm("Has everything stopped writing to the source?")
-    if state.phase is Phase.ENDING:  # The source may have been written since the interrupted attempt.
-        _prepare_target(migration, with_way_back=with_way_back)
-    else:
-        with _refusing_writes(migration, timeout_s):
-            wait_for_changes(migration, timeout_s)
-            _prepare_target(migration, with_way_back=with_way_back)
-    migration.stop()
-    if with_way_back:
-        _enable_way_back(migration.way_back())
-    migration.drop_subscription()
+    prepare_target = partial(_prepare_target, migration, accepted, with_way_back=with_way_back)
+    try:
+        if state.phase is Phase.ENDING:  # The source may have been written since the interrupted attempt.
+            prepare_target()
+        else:
+            _end_replication(migration, prepare_target, timeout_s)
+    except MigrationError as error:
+        with suppress(MigrationError):  # The next run tries again, and the first error says more.
+            way_back.remove()
+        raise MigrationError(str(error), _after_failure(migration)) from None
+    try:
+        migration.stop()
+        if with_way_back:
+            _enable_way_back(way_back)
+        migration.drop_subscription()
+    except MigrationError as error:
+        raise MigrationError(str(error), _ENDED) from None
     click.echo("The cutover is complete. Start the application on the target.")
+
+
+def _end_replication(migration: Migration, prepare_target: Callable[[], None], timeout_s: float) -> None:
+    with watching_for_writes(migration, timeout_s) as check_no_writes:
+        try:
+            wait_for_changes(migration, timeout_s)
+            prepare_target()
+        except StatementError:
+            raise
+        except MigrationError:
+            check_no_writes()  # A writer is the likeliest cause of a difference.
+            raise
+        with migration.publication.dropping():
+            check_no_writes()  # This comes after the waits for locks, which a writer may have held.
+
+
+def _after_failure(migration: Migration) -> str:
+    try:
+        state = migration.state()
+    except StatementError:
+        return "Repeat the command without --cutover to see whether the replication continues."
+    return "Replication continues." if state is not None and state.phase is Phase.REPLICATING else _ENDED
 
 
 def abandon(migration: Migration, confirm: Confirm) -> None:
@@ -91,59 +130,49 @@ def _print_clients(migration: Migration) -> None:
     print_list("These clients are still connected to the source:", lines)
 
 
-@contextmanager
-def _refusing_writes(migration: Migration, timeout_s: float) -> Iterator[None]:
-    """Fail if the source's tables are written during the block, which a temporary slot reveals.
-
-    Checksums alone could miss a writer, because its changes still reach the target.
-    """
-    source = migration.source
-    slot = f"{migration.name}_{source.value('SELECT pg_backend_pid()')}"
-    try:
-        with status_line() as status:
-            status.show("Waiting for the source's running transactions")
-            source.run(
-                f"SET LOCAL statement_timeout = {round(timeout_s * 1000)}",
-                f"SELECT 1 FROM pg_create_logical_replication_slot('{slot}', 'pgoutput', true)",
-            )
-    except StatementError as error:
-        if error.sqlstate != SqlState.QUERY_CANCELED:
-            raise
+def _check_way_back(way_back: Migration) -> None:
+    tables = way_back.shared_tables()
+    check_servers(way_back.source, way_back.target)
+    check_may_publish(way_back.source, way_back.target, tables)
+    with way_back.target.transaction(commits=False):
+        hazards = stopping_changes(way_back.target, way_back.source, tables)
+    if hazards:
         raise MigrationError(
-            f"a transaction on the source's server has not ended within {timeout_s:g} s"
-        ) from None
-    try:
-        yield
-    except StatementError:
-        raise
-    except MigrationError:
-        _check_no_writes(migration, slot)  # A writer is the likeliest cause of a difference.
-        raise
-    _check_no_writes(migration, slot)
-
-
-def _check_no_writes(migration: Migration, slot: str) -> None:
-    change_count = migration.source.value(_ROW_CHANGES, slot, migration.name)
-    migration.source.rows("SELECT pg_drop_replication_slot(%s)", slot)
-    if change_count:
-        raise MigrationError(
-            f"the source is still being written ({counted(change_count, 'change')}), so there was no cutover",
-            "Replication continues. Stop the writers, and repeat the command.",
+            "the way back would stop, so there was no cutover:",
+            *(f"  - {hazard}" for hazard in hazards),
+            "Change that on both sides, or leave out --way-back. Replication continues.",
         )
+    way_back.try_connection()
+    if not way_back.source.is_txndb:
+        print_stopping_truncations(stopping_truncations(way_back.target))
+    print_identity_changes(way_back.source, tables)
 
 
-def _prepare_target(migration: Migration, *, with_way_back: bool) -> None:
+def _prepare_target(migration: Migration, accepted: Collection[str], *, with_way_back: bool) -> None:
     """Compare first, so that a repeated cutover never rewinds the sequences of a target that is already in use."""
-    compare_tables(migration.source, migration.target, migration.shared_tables())
+    compare_databases(migration.source, migration.target, migration.shared_tables(), accepted)
     _finish_schema(migration)
     _copy_sequences(migration)
     _refresh_materialized_views(migration)
-    way_back = migration.way_back()
-    way_back.remove()
+    migration.way_back().remove()
     if with_way_back:
-        # This proves that the source can connect, before the replication is given up. It has no slot yet.
-        way_back.publication.add_tables(way_back.shared_tables())
-        way_back.create_subscription("enabled = false, create_slot = false, copy_data = false")
+        _prepare_way_back(migration.way_back())
+
+
+def _prepare_way_back(way_back: Migration) -> None:
+    """Create all parts of the way back, and leave it disabled."""
+    tables = way_back.shared_tables()
+    way_back.publication.add_tables(tables)
+    other_publications = []
+    if way_back.source.is_txndb and (
+        roots := stopping_truncations(way_back.target).keys() & way_back.source.partitioned_tables()
+    ):
+        other_publications.append(way_back.publication.add_truncations(sorted(roots)))
+    way_back.create_subscription(
+        "enabled = false, create_slot = false, copy_data = false", other_publications
+    )
+    way_back.allow_writes(tables)
+    way_back.slot.create()
 
 
 def _finish_schema(migration: Migration) -> None:
@@ -172,16 +201,12 @@ def _refresh_materialized_views(migration: Migration) -> None:
     if not names:
         return
     # A view's rows can depend on settings such as the time zone, so this session has the database's defaults.
-    with (
-        migration.target.naming_errors(),
-        closing(migration.target.connect({"statement_timeout": "0"})) as session,
-    ):
+    with migration.target.default_session() as session:
         for name in tracked(names, "Refreshing materialized views"):
-            session.execute(f"REFRESH MATERIALIZED VIEW {name}")
+            session.run(f"REFRESH MATERIALIZED VIEW {name}")
 
 
 def _enable_way_back(way_back: Migration) -> None:
-    way_back.publication.create_slot()
     way_back.enter(Phase.REPLICATING)
     way_back.alter_subscription("ENABLE")
     click.echo("The source now follows the target. Swap the two URLs to watch, use or abandon this way back.")

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from copy import copy
 from typing import Final, NamedTuple
 
 import click
 from msgspec.structs import replace
 
-from txndb.client import Connection, Error, InterfaceError, connect
+from txndb.client import Connection, Error, InterfaceError, OperationalError, connect
 from txndb.client.results import Row
 from txndb.datum import Datum
 from txndb.shell.migrate.address import connection_string, parse_url
-from txndb.shell.migrate.errors import StatementError
+from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
 
@@ -24,6 +25,7 @@ _SETTINGS: Final = {
     "search_path": "pg_catalog",
     "row_security": "off",
     "statement_timeout": "0",
+    "lock_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
     "default_transaction_read_only": "off",
     "standard_conforming_strings": "on",
@@ -35,17 +37,32 @@ _SETTINGS: Final = {
     "bytea_output": "hex",
     "lc_monetary": "C",
 }
+_NEWER_TIMEOUTS: Final = """SELECT name FROM pg_settings
+    WHERE name IN ('transaction_timeout', 'idle_session_timeout') AND setting <> '0'"""
+"""A server that lacks these settings would refuse them at login."""
+_UNLOGGED: Final = {
+    "log_statement": "none",
+    "log_min_error_statement": "panic",
+    "log_min_duration_statement": "-1",
+    "log_min_duration_sample": "-1",
+    "log_transaction_sample_rate": "0",
+    "debug_print_parse": "off",
+    "debug_print_rewritten": "off",
+    "debug_print_plan": "off",
+    "track_activities": "off",
+    "pg_stat_statements.track": "none",
+    "pgaudit.log": "none",
+}
+"""With these settings, PostgreSQL keeps a session's statements out of its log and its statistics."""
+_PERMANENT_ERRORS: Final = ("54", SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, SqlState.UNDEFINED_FILE)
+"""The operational errors that the statement itself causes. Class 54 means that it exceeds a limit."""
+_RESERVED_SINCE_16: Final = "system_user"
 _RELATIONS: Final = """SELECT nspname, relname, c.oid, reltuples, relpersistence = 'p', relispopulated,
         relreplident::text, pg_has_role(relowner, 'USAGE')
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind::text = %s AND nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'txndb_internal')
         AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')
     ORDER BY c.oid"""
-_WITH_IDENTITY_INDEX: Final = """SELECT c.oid FROM pg_class c JOIN pg_index ON indrelid = c.oid
-    WHERE indisvalid AND indimmediate
-        AND (relreplident = 'i' AND indisreplident OR relreplident = 'd' AND indisprimary AND NOT EXISTS (
-            SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> ''))"""
-"""A primary key with a generated column does not count, because such columns are not sent."""
 
 
 class Relation(NamedTuple):
@@ -57,8 +74,18 @@ class Relation(NamedTuple):
     is_owned: bool
 
 
+def quote_identifier(name: str) -> str:
+    """Quote a name if txndb or a newer PostgreSQL would take it for a keyword."""
+    return f'"{name}"' if name == _RESERVED_SINCE_16 else quote_ident(name)
+
+
 def qualified_name(schema: str, name: str) -> str:
-    return f"{quote_ident(schema)}.{quote_ident(name)}"
+    return f"{quote_identifier(schema)}.{quote_ident(name)}"
+
+
+def _is_transient(error: Error) -> bool:
+    """Whether an error says nothing about its statement, as after a lost connection or a conflict."""
+    return isinstance(error, OperationalError) and not error.sqlstate.startswith(_PERMANENT_ERRORS)
 
 
 class Database:
@@ -76,20 +103,25 @@ class Database:
             )
         with self.naming_errors():
             self.connection = self._log_in()
+        self._timeouts = dict.fromkeys(self.column(_NEWER_TIMEOUTS), "0")
+        if self._timeouts:  # Settings that are given at login survive RESET ALL.
+            self.close()
+            with self.naming_errors():
+                self.connection = self._connect(_SETTINGS | self._timeouts)
         self.is_txndb = "txndb" in self.value("SELECT version()")
         self.major_version = int(self.value("SHOW server_version_num")) // 10_000
 
     def _log_in(self) -> Connection:
         try:
-            return self.connect(_SETTINGS)
+            return self._connect(_SETTINGS)
         except InterfaceError as error:
             if error.sqlstate != SqlState.INVALID_PASSWORD or not sys.stdin.isatty():
                 raise
         password = click.prompt(f"Password for the {self.side}", hide_input=True, err=True)
         self.address = replace(self.address, password=password)
-        return self.connect(_SETTINGS)
+        return self._connect(_SETTINGS)
 
-    def connect(self, settings: dict[str, str]) -> Connection:
+    def _connect(self, settings: Mapping[str, str]) -> Connection:
         return connect(
             self._url,
             autocommit=True,
@@ -97,6 +129,25 @@ class Database:
             application_name=APPLICATION_NAME,
             options=settings,
         )
+
+    @contextmanager
+    def _session(self, settings: dict[str, str]) -> Iterator[Database]:
+        session = copy(self)
+        with self.naming_errors():
+            session.connection = self._connect(settings | self._timeouts)
+        with closing(session):
+            yield session
+
+    def second_session(self) -> AbstractContextManager[Database]:
+        return self._session(_SETTINGS)
+
+    def default_session(self) -> AbstractContextManager[Database]:
+        """Open a session with the database's own settings, such as its time zone, but without its timeouts."""
+        return self._session({"statement_timeout": "0", "idle_in_transaction_session_timeout": "0"})
+
+    def unlogged_session(self) -> AbstractContextManager[Database]:
+        """Open a superuser's session for statements that contain a password. txndb hides passwords by itself."""
+        return self._session(_SETTINGS if self.is_txndb else _SETTINGS | _UNLOGGED)
 
     def close(self) -> None:
         self.connection.close()
@@ -139,6 +190,44 @@ class Database:
         """Return the first value of a query's result, or None if it has no rows."""
         return next(iter(self.column(sql, *parameters)), None)
 
+    @contextmanager
+    def transaction(self, *, commits: bool = True) -> Iterator[None]:
+        self.run("BEGIN")
+        try:
+            yield
+        except MigrationError:
+            with suppress(StatementError):  # The connection may be lost, and the first error says more.
+                self.run("ROLLBACK")
+            raise
+        self.run("COMMIT" if commits else "ROLLBACK")
+
+    def refusal_of(self, statement: str) -> str:
+        """Run a statement in the open transaction. If it is refused, undo it and return the error's message."""
+        message = ""
+        self.run("SAVEPOINT statement")
+        with self.naming_errors():
+            try:
+                self.connection.execute(statement)
+            except Error as error:
+                if _is_transient(error):
+                    raise
+                message = error.message
+                self.run("ROLLBACK TO statement")
+        self.run("RELEASE statement")
+        return message
+
+    @contextmanager
+    def exclusively(self, lock_id: int) -> Iterator[None]:
+        """Keep other runs of the command out of a block. After an error, closing the connection releases the lock."""
+        try:
+            self.run("SET LOCAL lock_timeout = '2s'", f"SELECT pg_advisory_lock({lock_id})")
+        except StatementError as error:
+            if error.sqlstate != SqlState.LOCK_NOT_AVAILABLE:
+                raise
+            raise MigrationError(f"another txndb migrate is working on this {self.side}") from None
+        yield
+        self.run(f"SELECT pg_advisory_unlock({lock_id})")
+
     # --- contents, by quoted and qualified name
 
     def _relations(self, kind: str) -> dict[str, Relation]:
@@ -154,14 +243,17 @@ class Database:
     def logged_tables(self) -> dict[str, Relation]:
         return {name: table for name, table in self.tables().items() if table.is_logged}
 
-    def tables_without_identity(self) -> dict[str, Relation]:
-        """Return the tables on which UPDATE and DELETE would fail once they are published."""
-        indexed = set(self.column(_WITH_IDENTITY_INDEX))
-        return {
-            name: table
-            for name, table in self.logged_tables().items()
-            if table.replica_identity != "f" and table.oid not in indexed
-        }
+    def partitioned_tables(self) -> dict[str, Relation]:
+        return self._relations("p")
+
+    def rows_by_table(self, sql: str, *parameters: object) -> dict[str, list[Row]]:
+        """Group a query's rows by the table whose oid is their first value, and drop that value."""
+        names = {table.oid: name for name, table in (self.tables() | self.partitioned_tables()).items()}
+        groups: dict[str, list[Row]] = {}
+        for oid, *values in self.rows(sql, *parameters):
+            if oid in names:
+                groups.setdefault(names[oid], []).append(tuple(values))
+        return groups
 
     def sequences(self) -> dict[str, Relation]:
         return self._relations("S")

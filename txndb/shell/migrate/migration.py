@@ -8,22 +8,28 @@ Invariants:
 2. The schema commits together with the phase `PUBLISHING`.
 3. The slot is created only before the phase `REPLICATING`. A second slot would skip changes.
 4. A migration and its way back are never enabled together, or changes would circulate forever (rule X26).
+5. A cutover ends the replication by dropping the publication. Whatever can refuse it comes before that commit.
+6. A statement that contains a password runs only in an unlogged session.
 """
 
 from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from typing import Final
 
 import msgspec
 
+from txndb.connection_strings import parse_keyword_string, without_secrets
 from txndb.shell.migrate.database import Database, qualified_name
+from txndb.shell.migrate.display import print_list
 from txndb.shell.migrate.errors import MigrationError, StatementError
-from txndb.shell.migrate.publication import Publication
+from txndb.shell.migrate.publication import NAME_PREFIX, Publication
+from txndb.shell.migrate.slot import Slot
+from txndb.shell.migrate.subscriber import tables_closed_to_their_owners
 from txndb.sql.types.text.strings import quote_literal
 
 _SUBSCRIPTIONS: Final = (
@@ -38,7 +44,7 @@ class Phase(StrEnum):
     PUBLISHING = "publishing"
     REPLICATING = "replicating"
     ENDING = "ending"
-    """A cutover or --abandon has begun to stop the replication."""
+    """A cutover or --abandon has ended the replication, and has yet to clean up."""
 
 
 class State(msgspec.Struct, frozen=True):
@@ -55,7 +61,7 @@ def _name_prefix(source: Database) -> str:
     identity = source.value(
         "SELECT oid || ' ' || datname FROM pg_database WHERE datname = current_database()"
     )
-    return f"txndb_migrate_{hashlib.sha256(identity.encode()).hexdigest()[:8]}_"
+    return f"{NAME_PREFIX}{hashlib.sha256(identity.encode()).hexdigest()[:8]}_"
 
 
 class Migration:
@@ -68,6 +74,7 @@ class Migration:
         self._token = token
         self.name = _name_prefix(source) + token
         self.publication = Publication(source, self.name)
+        self.slot = Slot(source, self.name)
 
     @classmethod
     def between(cls, source: Database, target: Database) -> Migration:
@@ -88,7 +95,10 @@ class Migration:
         """Return None if the subscription does not exist."""
         query = f"SELECT obj_description(s.oid, 'pg_subscription') FROM {_SUBSCRIPTIONS} WHERE subname = %s"
         for text in self.target.column(query, self.name):
-            return msgspec.json.decode(text or "{}", type=State)
+            state = msgspec.json.decode(text or "{}", type=State)
+            if state.phase is Phase.REPLICATING and not self.publication.exists():
+                return msgspec.structs.replace(state, phase=Phase.ENDING)
+            return state
         return None
 
     def shared_tables(self) -> list[str]:
@@ -96,16 +106,41 @@ class Migration:
         present = self.target.tables()
         return [name for name in self.source.logged_tables() if name in present]
 
-    def copied_tables(self) -> set[str]:
-        query = f"""SELECT nspname, relname FROM {_SUBSCRIPTIONS} JOIN pg_subscription_rel ON srsubid = s.oid
+    def subscribed_tables(self) -> dict[str, bool]:
+        """Return the subscription's tables, each with whether it has been copied."""
+        query = f"""SELECT nspname, relname, srsubstate = 'r' FROM {_SUBSCRIPTIONS}
+            JOIN pg_subscription_rel ON srsubid = s.oid
             JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace
-            WHERE subname = %s AND srsubstate = 'r'"""
-        return {qualified_name(*row) for row in self.target.rows(query, self.name)}
+            WHERE subname = %s"""
+        return {
+            qualified_name(schema, name): is_copied
+            for schema, name, is_copied in self.target.rows(query, self.name)
+        }
+
+    def copied_tables(self) -> set[str]:
+        return {name for name, is_copied in self.subscribed_tables().items() if is_copied}
+
+    def is_enabled(self) -> bool:
+        return bool(
+            self.target.value(f"SELECT subenabled FROM {_SUBSCRIPTIONS} WHERE subname = %s", self.name)
+        )
+
+    def has_other_address(self) -> bool:
+        """Whether this run would give the subscription another connection string, passwords aside."""
+        stored = self.target.value(f"SELECT subconninfo FROM {_SUBSCRIPTIONS} WHERE subname = %s", self.name)
+        try:
+            old, new = (
+                without_secrets(dict(parse_keyword_string(text)))
+                for text in (stored, self.source.connection_string_for_peer())
+            )
+        except ValueError:  # Someone has stored a URL.
+            return True
+        return old != new
 
     def trouble(self) -> str:
         """Describe what keeps the subscription from applying changes, or return ""."""
         target = self.target
-        if not target.value(f"SELECT subenabled FROM {_SUBSCRIPTIONS} WHERE subname = %s", self.name):
+        if not self.is_enabled():
             return f"The subscription {self.name} is disabled."
         if target.is_txndb:
             error = target.value("SELECT error FROM txndb_internal.subscriptions WHERE name = %s", self.name)
@@ -126,22 +161,48 @@ class Migration:
     def enter(self, phase: Phase) -> None:
         self.target.run(self.recording(msgspec.structs.replace(self.state() or State(), phase=phase)))
 
-    def create_subscription(self, options: str) -> None:
+    def _creating(self, name: str, publications: Sequence[str], options: str) -> str:
         connection = quote_literal(self.source.connection_string_for_peer())
-        with self._connecting():
-            self.target.run(
-                f"CREATE SUBSCRIPTION {self.name} CONNECTION {connection} PUBLICATION {self.name} WITH ({options})"
-            )
+        names = ", ".join(publications)
+        return f"CREATE SUBSCRIPTION {name} CONNECTION {connection} PUBLICATION {names} WITH ({options})"
 
-    def alter_subscription(self, action: str) -> None:
-        with self._connecting():
-            self.target.run(f"ALTER SUBSCRIPTION {self.name} {action}")
+    def try_connection(self) -> None:
+        """Let the target's server connect to the source as the subscription will, and change nothing."""
+        name = f"{self.name}_trial"
+        options = "enabled = false, create_slot = false, copy_data = false, slot_name = NONE"
+        with (
+            self._connecting(),
+            self.target.unlogged_session() as session,
+            session.transaction(commits=False),
+        ):
+            session.run(self._creating(name, [name], options))
+
+    def create_subscription(self, options: str, other_publications: Sequence[str] = ()) -> None:
+        with self._connecting(), self.target.unlogged_session() as session:
+            session.run(self._creating(self.name, [self.name, *other_publications], options))
 
     def update_connection(self) -> None:
-        self.alter_subscription(f"CONNECTION {quote_literal(self.source.connection_string_for_peer())}")
+        connection = quote_literal(self.source.connection_string_for_peer())
+        with self.target.unlogged_session() as session:
+            session.run(f"ALTER SUBSCRIPTION {self.name} CONNECTION {connection}")
+
+    def alter_subscription(self, action: str) -> None:
+        """Change the subscription. On txndb, this restarts the copy of the current table."""
+        with self._connecting("Repeat the command, or use --abandon to free the replication slot."):
+            self.target.run(f"ALTER SUBSCRIPTION {self.name} {action}")
+
+    def allow_writes(self, tables: Sequence[str]) -> None:
+        """Let the subscription write as its own owner, a superuser, if it could not write as the tables' owners."""
+        if closed := tables_closed_to_their_owners(self.target, tables):
+            print_list(
+                f"The {self.target.side} will apply all changes as a superuser, "
+                "because these tables restrict their own owners:",
+                closed,
+            )
+            self.alter_subscription("SET (run_as_owner = true)")
 
     @contextmanager
-    def _connecting(self) -> Iterator[None]:
+    def _connecting(self, next_step: str = "") -> Iterator[None]:
         try:
             yield
         except StatementError as error:
@@ -151,16 +212,15 @@ class Migration:
             advice = (
                 f"If the {self.target.side}'s server needs another URL for the {side}, give --{side}-address."
             )
-            raise MigrationError(
-                str(error), advice, "Repeat the command, or use --abandon to free the replication slot."
-            ) from None
+            raise MigrationError(str(error), advice, next_step) from None
 
     def stop(self) -> None:
-        """End the replication for good, and remove everything from the source."""
+        """End the replication for good. The slot goes first, because it fills the source's disk and needs no lock."""
         if self.state() is not None:
             self.enter(Phase.ENDING)
             self.alter_subscription("DISABLE")
             self.alter_subscription("SET (slot_name = NONE)")
+        self.slot.drop()
         self.publication.drop()
 
     def drop_subscription(self) -> None:

@@ -12,13 +12,19 @@ import click
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import counted, print_list
 from txndb.shell.migrate.errors import MigrationError
+from txndb.shell.migrate.identities import print_identity_changes
+from txndb.shell.migrate.migration import Migration
+from txndb.shell.migrate.obstacles import check_may_publish, check_servers, refuse
+from txndb.shell.migrate.rights import lost_rights
+from txndb.shell.migrate.routines import failing_routines
 from txndb.shell.migrate.schema import Refusal, dump_schema, trying_schema
+from txndb.shell.migrate.structure import schema_differences
+from txndb.shell.migrate.subscriber import print_stopping_truncations, stopping_changes, stopping_truncations
+from txndb.shell.migrate.values import unstorable_values
 
-POSTGRES_VERSION_MIN: Final = 14
-SLOTS_NEEDED: Final = 2
-"""One slot carries the changes. The other copies a table or, at the cutover, watches for late writes."""
 STATEMENT_WIDTH: Final = 100
-_MISSING_ROLE: Final = re.compile(r'role "(.*)" does not exist')
+_MISSING_ROLE: Final = re.compile(r'role "(?!pg_)(.*)" does not exist')
+"""The names that begin with pg_ are reserved, so the user could not create such a role."""
 _THIS_DATABASE: Final = "(SELECT oid FROM pg_database WHERE datname = current_database())"
 _REPLICA_TRIGGERS: Final = """SELECT tgname || ' on ' || tgrelid::regclass::text FROM pg_trigger
     WHERE tgenabled IN ('A', 'R') ORDER BY 1"""
@@ -43,77 +49,78 @@ _DATABASE_PROPERTIES: Final = {
 class Report(NamedTuple):
     statements: list[str]
     """The part of the schema that the target accepts."""
-    tables: list[str]
-    """The tables whose rows are replicated."""
     left_out: list[str]
-    """The source's other tables."""
-    losses: list[str]
+    """The source's tables whose rows are not replicated."""
 
 
-def make_report(source: Database, target: Database) -> Report:
-    """Raise `MigrationError` if the migration cannot start at all."""
-    check_may_replicate(source, target)
+def check(migration: Migration) -> Report:
+    """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail."""
+    source, target = migration.source, migration.target
+    check_servers(source, target)
     if existing := target.tables():
         raise MigrationError(
             f"the target is not empty: it has the table {min(existing)}", "Create a new database for it."
         )
     statements = dump_schema(source)
     with trying_schema(target, statements) as refusals:
+        _check_roles(refusals)
+        target.run("SET LOCAL search_path = pg_catalog")
         created = target.logged_tables()
-    _check_roles(refusals)
-    tables = [name for name in source.logged_tables() if name in created]
+        tables = [name for name in source.logged_tables() if name in created]
+        refused = {refusal.statement for refusal in refusals}
+        accepted = [sql for sql in statements if sql not in refused]
+        unstorable = unstorable_values(source, target, tables)
+        warnings = _warnings(source, target, tables, accepted)
+        truncations = stopping_truncations(target)
     left_out = sorted(source.tables().keys() - set(tables))
-    refused = {refusal.statement for refusal in refusals}
-    losses = [*_refused_objects(refusals), *_lost_rows(source, left_out), *_outside_the_dump(source, target)]
-    return Report([sql for sql in statements if sql not in refused], tables, left_out, losses)
-
-
-def print_report(report: Report, source: Database) -> None:
-    click.echo(f"The schema and the rows of {counted(len(report.tables), 'table')} will be copied.")
-    print_list("This will not carry over:", report.losses)
-    print_list(
-        "These triggers also fire for replicated rows, which can make the target differ:",
-        source.column(_REPLICA_TRIGGERS),
-    )
-    print_identity_changes(source, report.tables)
+    losses = [
+        *_refused_objects(refusals),
+        *_lost_rows(source, left_out),
+        *_outside_the_dump(source, target),
+        *lost_rights(source, target),
+    ]
+    click.echo(f"The schema and the rows of {counted(len(tables), 'table')} will be copied.")
+    print_list("This will not carry over:", losses)
+    for heading, lines in warnings.items():
+        print_list(heading, lines)
+    print_stopping_truncations(truncations)
+    print_identity_changes(source, tables)
+    check_may_publish(source, target, tables)
+    refuse(source, target, unstorable)
+    migration.try_connection()
     click.echo("The source will get a publication and a replication slot. Schema changes are not replicated.")
+    return Report(accepted, left_out)
 
 
-def print_identity_changes(publisher: Database, tables: Sequence[str]) -> None:
-    print_list(
-        "These tables have no replica identity, so publishing them would make their UPDATEs and DELETEs fail.\n"
-        f"They will have REPLICA IDENTITY FULL on the {publisher.side} while they are published:",
-        sorted(publisher.tables_without_identity().keys() & set(tables)),
+def _warnings(
+    source: Database, target: Database, tables: Sequence[str], statements: Sequence[str]
+) -> dict[str, list[str]]:
+    """Return lists of what may fail later, by their headings. The target's open transaction has the schema."""
+    with source.transaction(commits=False):
+        against_way_back = stopping_changes(source, target, tables)
+    return {
+        "These routines will fail on the target when they are called:": failing_routines(
+            source, target, statements
+        ),
+        "These triggers also fire for replicated rows, which can make the target differ:": source.column(
+            _REPLICA_TRIGGERS
+        ),
+        "These virtual columns will be stored on the target:": _virtual_columns(source, tables)
+        if target.is_txndb
+        else [],
+        "The cutover will find these differences, and will need --accept-difference:": [
+            difference.text for difference in schema_differences(source, target)
+        ],
+        "The replication can stop for these reasons:": stopping_changes(target, source, tables),
+        "A cutover with --way-back will be refused for these reasons:": against_way_back,
+    }
+
+
+def _virtual_columns(source: Database, tables: Sequence[str]) -> list[str]:
+    columns = source.rows_by_table(
+        "SELECT attrelid, attname FROM pg_attribute WHERE attgenerated = 'v' AND NOT attisdropped"
     )
-
-
-def check_may_replicate(publisher: Database, subscriber: Database) -> None:
-    if obstacles := [f"  - {obstacle}" for obstacle in _obstacles(publisher, subscriber)]:
-        raise MigrationError(
-            f"cannot replicate from the {publisher.side} to the {subscriber.side}:", *obstacles
-        )
-
-
-def _obstacles(publisher: Database, subscriber: Database) -> Iterator[str]:
-    for database in (publisher, subscriber):
-        if database.major_version < POSTGRES_VERSION_MIN:
-            yield f"The {database.side} must run PostgreSQL {POSTGRES_VERSION_MIN} or later."
-        if database.value("SELECT pg_is_in_recovery()"):
-            yield f"The {database.side} is a standby. Use its primary."
-    side = publisher.side
-    if publisher.value("SHOW wal_level") != "logical":
-        yield f"The {side} needs wal_level = logical, which takes a restart."
-    used_slots = publisher.value("SELECT count(*) FROM pg_replication_slots")
-    if int(publisher.value("SHOW max_replication_slots")) - used_slots < SLOTS_NEEDED:
-        yield f"The {side} needs {SLOTS_NEEDED} free replication slots. Raise max_replication_slots."
-    if not publisher.value("SELECT rolsuper OR rolreplication FROM pg_roles WHERE rolname = current_user"):
-        yield f"The {side}'s user needs the attribute REPLICATION."
-    if not publisher.value("SELECT has_database_privilege(current_database(), 'CREATE')"):
-        yield f"The {side}'s user needs the privilege CREATE on the database."
-    if foreign := [name for name, table in publisher.logged_tables().items() if not table.is_owned]:
-        yield f"The {side}'s user must own all tables, but does not own {foreign[0]}."
-    if not subscriber.value("SELECT rolsuper FROM pg_roles WHERE rolname = current_user"):
-        yield f"The {subscriber.side}'s user must be a superuser, to create a subscription."
+    return [f"{table}.{name}" for table in tables for (name,) in columns.get(table, ())]
 
 
 def _check_roles(refusals: Sequence[Refusal]) -> None:

@@ -10,14 +10,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from txndb.client import Error, OperationalError
 from txndb.shell.migrate.address import connection_string
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import tracked
 from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.statements import cut, pieces
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = (
     "--schema-only",
@@ -28,8 +26,6 @@ _OPTIONS: Final = (
     "--encoding=UTF8",
 )
 _PSQL_COMMAND: Final = re.compile(r"^\\(un)?restrict \w+\r?$", re.MULTILINE)
-_PERMANENT_ERRORS: Final = ("54", SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, SqlState.UNDEFINED_FILE)
-"""The operational errors that the statement itself causes. Class 54 means that it exceeds a limit."""
 _SET_SEARCH_PATH: Final = "SET search_path = "
 _EMPTY_SEARCH_PATH: Final = "SELECT pg_catalog.set_config('search_path', '', false)"
 _EXTENSION_SCHEMAS: Final = (
@@ -121,32 +117,17 @@ def split_off_unvalidated(statements: Sequence[str]) -> tuple[list[str], list[st
 @contextmanager
 def trying_schema(target: Database, statements: Sequence[str]) -> Iterator[list[Refusal]]:
     """Load a schema in a transaction that is rolled back after the block, and yield the statements that failed."""
-    refusals = []
-    with target.naming_errors():
-        target.run("BEGIN")
-        for statement in tracked(statements, "Trying the schema"):
-            target.run("SAVEPOINT statement")
-            try:
-                target.connection.execute(statement)
-            except Error as error:
-                if _is_transient(error):
-                    raise
-                refusals.append(Refusal(statement, error.message))
-                target.run("ROLLBACK TO statement")
-            target.run("RELEASE statement")
-    yield refusals
-    target.run("ROLLBACK")
-
-
-def _is_transient(error: Error) -> bool:
-    """Whether an error says nothing about its statement, as after a lost connection or a conflict."""
-    return isinstance(error, OperationalError) and not error.sqlstate.startswith(_PERMANENT_ERRORS)
+    with target.transaction(commits=False):
+        yield [
+            Refusal(statement, message)
+            for statement in tracked(statements, "Trying the schema")
+            if (message := target.refusal_of(statement))
+        ]
 
 
 def load_schema(target: Database, statements: Sequence[str]) -> None:
     """Run the statements in one transaction, and then undo the dump's changes of the session's settings."""
-    target.run("BEGIN")
-    for statement in tracked(statements, "Copying the schema"):
-        target.run(statement)
-    target.run("COMMIT")
+    with target.transaction():
+        for statement in tracked(statements, "Copying the schema"):
+            target.run(statement)
     target.run("RESET ALL")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import click
 
-from txndb.shell.migrate.display import print_list, status_line
+from txndb.shell.migrate.display import print_list
 from txndb.shell.migrate.errors import MigrationError
+from txndb.shell.migrate.identities import print_identity_changes
 from txndb.shell.migrate.migration import Migration, Phase, State
-from txndb.shell.migrate.report import make_report, print_identity_changes, print_report
+from txndb.shell.migrate.obstacles import check_may_publish
+from txndb.shell.migrate.report import check
 from txndb.shell.migrate.schema import load_schema, split_off_unvalidated
 
 Confirm = Callable[[str], None]
@@ -30,13 +32,14 @@ def start(migration: Migration, confirm: Confirm) -> None:
             raise MigrationError(
                 "this migration was interrupted while it was ending", "Repeat --cutover or --abandon."
             )
-    migration.alter_subscription("ENABLE")
-    migration.alter_subscription("REFRESH PUBLICATION")
+    if not migration.is_enabled():
+        migration.alter_subscription("ENABLE")
+    if migration.publication.tables() - migration.subscribed_tables().keys():
+        migration.alter_subscription("REFRESH PUBLICATION")
 
 
 def _copy_schema(migration: Migration, confirm: Confirm) -> None:
-    report = make_report(migration.source, migration.target)
-    print_report(report, migration.source)
+    report = check(migration)
     confirm("Start the migration?")
     if migration.state() is None:
         migration.create_subscription("connect = false")
@@ -49,21 +52,26 @@ def _copy_schema(migration: Migration, confirm: Confirm) -> None:
 
 def _publish(migration: Migration) -> None:
     migration.update_connection()
-    migration.publication.add_tables(migration.shared_tables())
-    with status_line() as status:
-        status.show("Waiting for the source's running transactions")
-        migration.publication.create_slot()
+    _add_tables(migration, migration.shared_tables())
+    migration.slot.create()
     migration.enter(Phase.REPLICATING)
+
+
+def _add_tables(migration: Migration, tables: Sequence[str]) -> None:
+    check_may_publish(migration.source, migration.target, tables)
+    migration.allow_writes(tables)
+    migration.publication.add_tables(tables)
 
 
 def _resume(migration: Migration, confirm: Confirm) -> None:
     """Check that the slot is intact, and add the tables that were created on both sides since the last run."""
-    migration.publication.confirmed_position()
+    migration.slot.confirmed_position()
     click.echo(f"Continuing the migration {migration.name}.")
-    if migration.source.has_address_for_peer:
+    migration.way_back().remove()  # An interrupted cutover may have begun it.
+    if migration.source.has_address_for_peer and (migration.has_other_address() or migration.trouble()):
         migration.update_connection()
     if new_tables := sorted(set(migration.shared_tables()) - migration.publication.tables()):
         print_list("These tables are new:", new_tables)
         print_identity_changes(migration.source, new_tables)
         confirm("Add them to the migration?")
-        migration.publication.add_tables(new_tables)
+        _add_tables(migration, new_tables)

@@ -14,7 +14,7 @@ from rich.filesize import decimal
 from txndb.shell.migrate.display import Status, counted, status_line
 from txndb.shell.migrate.errors import MigrationError
 from txndb.shell.migrate.migration import Migration, Phase
-from txndb.shell.migrate.publication import Publication
+from txndb.shell.migrate.slot import Slot
 from txndb.sql.replication.positions import LSNS_PER_S
 
 POLL_S_MIN: Final = 0.05
@@ -38,7 +38,7 @@ def _polling(migration: Migration, status: Status) -> Iterator[int]:
         state = migration.state()
         if state is None or state.phase is Phase.ENDING:
             raise EndedElsewhereError("Another run of the command has ended the migration.")
-        yield migration.publication.confirmed_position()
+        yield migration.slot.confirmed_position()
         status.warn(migration.trouble())
         time.sleep(pause_s)
         pause_s = min(POLL_S_MAX, 1.5 * pause_s)
@@ -70,15 +70,15 @@ def wait_for_copy(migration: Migration) -> None:
 class _Lag:
     """Measures the age of the oldest position of the source that the target has not confirmed."""
 
-    def __init__(self, publication: Publication) -> None:
-        self._publication = publication
+    def __init__(self, slot: Slot) -> None:
+        self._slot = slot
         self._samples: deque[tuple[int, float]] = deque(maxlen=SAMPLES_MAX)
         """The unconfirmed positions of a PostgreSQL source, each with the time when it was seen."""
 
     def describe(self, confirmed: int) -> str:
-        current = self._publication.current_position()
+        current = self._slot.current_position()
         distance = max(0, current - confirmed)
-        if self._publication.database.is_txndb:  # Its positions measure time (rule X6), not bytes.
+        if self._slot.database.is_txndb:  # Its positions measure time (rule X6), not bytes.
             return f"lag {distance / LSNS_PER_S:.1f} s"
         now_s = time.monotonic()
         self._samples.append((current, now_s))
@@ -91,8 +91,8 @@ class _Lag:
 def wait_for_changes(migration: Migration, timeout_s: float = math.inf) -> None:
     """Wait until the target has everything that the source has committed by now."""
     deadline_s = time.monotonic() + timeout_s
-    position = migration.publication.current_position()
-    lag = _Lag(migration.publication)
+    position = migration.slot.current_position()
+    lag = _Lag(migration.slot)
     with status_line() as status:
         for confirmed in _polling(migration, status):
             if confirmed >= position:
@@ -109,7 +109,7 @@ def wait_for_changes(migration: Migration, timeout_s: float = math.inf) -> None:
 def follow(migration: Migration) -> None:
     """Show the lag until the user interrupts, or the migration ends."""
     click.echo("Press Ctrl-C to stop watching. Replication continues without this command.")
-    lag = _Lag(migration.publication)
+    lag = _Lag(migration.slot)
     try:
         with status_line() as status:
             for confirmed in _polling(migration, status):

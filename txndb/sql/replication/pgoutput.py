@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import Final
 
 from txndb.datum import Datum
@@ -31,6 +32,7 @@ from txndb.sql.replication.published import (
     Publishing,
     identity_columns,
     is_publishable,
+    only_truncates_roots,
     publishing,
     replica_identity,
     row_filter,
@@ -106,7 +108,7 @@ class PgOutput:
         """As in PostgreSQL, a partition that is published via its root counts only if the root was truncated."""
         messages = []
         relations = {}
-        for writer in map(self.writer, tables):
+        for writer in chain(map(self.writer, tables), self._root_writers(tables)):
             relation = writer.published.relation
             if TRUNCATE in writer.published.actions and relation.id in truncations:
                 messages += self.describe(writer)
@@ -118,6 +120,13 @@ class PgOutput:
                 (True, struct.pack(f"!cIB{len(relations)}I", b"T", len(relations), flags, *relations))
             )
         return messages
+
+    def _root_writers(self, tables: Sequence[TableDesc]) -> Iterator[RelationWriter]:
+        catalog = self.context.catalog
+        for publication in filter(only_truncates_roots, self._publications(catalog)):
+            for table in tables:
+                if (published := publishing(catalog, [publication], table)) is not None:
+                    yield RelationWriter(self, table, published)
 
     def begin(self, commit_us: int, commit_time: int) -> bytes:
         return struct.pack("!cQqI", b"B", commit_lsn(commit_us), commit_time, xid_of(commit_us))

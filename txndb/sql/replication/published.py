@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -26,9 +27,18 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.definitions import row_binder
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
+from txndb.sql.replication.plugin import TRUNCATE
 from txndb.sql.types.context import EvalContext
 
-__all__ = ["Publishing", "identity_columns", "is_publishable", "publishing", "replica_identity", "row_filter"]
+__all__ = [
+    "Publishing",
+    "identity_columns",
+    "is_publishable",
+    "only_truncates_roots",
+    "publishing",
+    "replica_identity",
+    "row_filter",
+]
 
 
 class Publishing(NamedTuple):
@@ -43,6 +53,15 @@ class Publishing(NamedTuple):
     """The publications that send the table as `relation`. Only their row filters count."""
 
 
+def only_truncates_roots(publication: PublicationDesc) -> bool:
+    """Whether a publication sends nothing but the truncation of partitioned tables.
+
+    Unlike in PostgreSQL, it does not rename the changes that other publications send as those of partitions. It only
+    adds its table to their TRUNCATE, which a PostgreSQL subscriber needs if that table has a foreign key.
+    """
+    return publication.via_root and set(publication.actions) == {TRUNCATE}
+
+
 def publishing(
     catalog: Catalog, publications: Sequence[PublicationDesc], table: TableDesc
 ) -> Publishing | None:
@@ -54,10 +73,12 @@ def publishing(
         return None
     by_relation: dict[int, list[PublicationDesc]] = {}
     actions: set[str] = set()
-    for publication in publications:
-        if (relation := published_as(catalog, publication, table)) is not None:
-            by_relation.setdefault(relation.id, []).append(publication)
-            actions.update(publication.actions)
+    including = [publication for publication in publications if published_as(catalog, publication, table)]
+    for publication in list(filterfalse(only_truncates_roots, including)) or including:
+        relation = published_as(catalog, publication, table)
+        assert relation is not None
+        by_relation.setdefault(relation.id, []).append(publication)
+        actions.update(publication.actions)
     for relation in reversed(lineage_of(catalog, table)):
         if chosen := by_relation.get(relation.id):
             return Publishing(

@@ -1,77 +1,31 @@
-"""Tests of `txndb migrate` between a real PostgreSQL server and a real node."""
+"""Tests of the steps of `txndb migrate` between a real PostgreSQL server and a real node."""
 
 import os
 import re
 import subprocess
-import sys
-from itertools import count
 from pathlib import Path
 
-import psycopg
 import pytest
 from click.testing import CliRunner
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.support.postgres.server import NOT_INSTALLED, find_postgres, postgres_program, temporary_postgres
+from tests.support.migrations import LEFTOVERS, migrate, sql
+from tests.support.postgres.server import postgres_program
 from txndb.shell.migrate import cutover
 from txndb.shell.migrate.address import connection_string, parse_url
 from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.schema import split_dump
-from txndb.tools.localcluster import LocalCluster
 
-GUIDE = Path(__file__).parents[2] / "docs/guides/moving-from-postgresql.md"
+GUIDE = Path(__file__).parents[3] / "docs/guides/moving-from-postgresql.md"
 TABLES = """CREATE TABLE orders (id serial PRIMARY KEY, total numeric, at timestamptz DEFAULT now());
     CREATE TABLE visits (page text);
     INSERT INTO orders (total) SELECT generate_series(1, 20);
     INSERT INTO visits VALUES ('a'), ('a'), (NULL);
     ALTER TABLE orders ADD CONSTRAINT not_three CHECK (total <> 3) NOT VALID;
     COMMENT ON CONSTRAINT not_three ON orders IS 'An old row violates this.'"""
-LEFTOVERS = """SELECT pubname FROM pg_publication
-    UNION ALL SELECT slot_name FROM pg_replication_slots WHERE database = current_database()
-    UNION ALL SELECT subname FROM pg_subscription, pg_database d WHERE d.oid = subdbid AND datname = current_database()
-    UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f'"""
-DATABASE_NUMBERS = count()
 
-pytestmark = [pytest.mark.process, pytest.mark.live_postgres]
-
-
-def sql(url, text):
-    with psycopg.connect(url, autocommit=True) as conn:
-        cursor = conn.execute(text)
-        return cursor.fetchall() if cursor.description else None
-
-
-def migrate(*arguments, exit_code=0):
-    result = CliRunner().invoke(command, arguments, catch_exceptions=False)
-    assert result.exit_code == exit_code, result.output
-    return result.output
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory):
-    """The URLs of PostgreSQL and txndb, without a database. The guide copies all roles, so the server is not shared."""
-    if find_postgres() is None:
-        pytest.skip(NOT_INSTALLED)
-    with (
-        temporary_postgres() as postgres,
-        LocalCluster(tmp_path_factory.mktemp("migrate"), 1) as cluster,
-        pytest.MonkeyPatch.context() as patch,
-    ):
-        patch.setenv("PATH", f"{Path(sys.executable).parent}:{find_postgres()}", prepend=":")
-        for setting in ("wal_retrieve_retry_interval", "wal_writer_delay"):
-            sql(postgres, f"ALTER SYSTEM SET {setting} = '20ms'")
-        sql(postgres, "SELECT pg_reload_conf()")
-        yield postgres.rpartition("/")[0], cluster.nodes[0].url.rpartition("/")[0]
-
-
-@pytest.fixture
-def databases(servers):
-    """The URLs of an empty database on PostgreSQL, and of one on txndb."""
-    name = f"db{next(DATABASE_NUMBERS)}"
-    for server in servers:
-        sql(f"{server}/postgres", f"CREATE DATABASE {name}")
-    return [f"{server}/{name}" for server in servers]
+pytestmark = pytest.mark.process
 
 
 def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp_path):
@@ -139,12 +93,12 @@ def test_cutover_is_refused_if_the_source_is_still_written_or_the_tables_differ(
     def refusal():
         return migrate(source, target, "--cutover", "--yes", exit_code=1)
 
-    def compare_and_write(*arguments, compare=cutover.compare_tables):
+    def compare_and_write(*arguments, compare=cutover.compare_databases):
         compare(*arguments)
         sql(source, "DELETE FROM orders WHERE id = 2")
 
     with monkeypatch.context() as patch:
-        patch.setattr(cutover, "compare_tables", compare_and_write)
+        patch.setattr(cutover, "compare_databases", compare_and_write)
         assert "still being written (1 change)" in refusal()
     sql(target, "UPDATE visits SET page = '' WHERE page IS NULL")
     assert "public.visits has different values" in refusal()
@@ -180,8 +134,9 @@ def test_each_migration_step_can_be_repeated_after_an_interruption(databases, mo
 
         def run_and_interrupt(database, *statements, run=Database.run):
             run(database, *statements)
-            if re.search(pattern, statements[-1]) and statements[-1] not in interrupted:
-                interrupted.add(statements[-1])
+            statement = re.sub(r"txndb_migrate_\w+", "name", f"{database.side}: {statements[-1]}")
+            if re.search(pattern, statement) and statement not in interrupted:
+                interrupted.add(statement)
                 raise KeyboardInterrupt
 
         with monkeypatch.context() as patch:
@@ -193,7 +148,9 @@ def test_each_migration_step_can_be_repeated_after_an_interruption(databases, mo
         assert len(interrupted) >= 3
 
     repeat("SUBSCRIPTION|PUBLICATION|COMMIT", source, target, "--no-follow")
-    repeat("CREATE SUBSCRIPTION|ENABLE|ending", source, target, "--cutover", "--way-back")
+    repeat(
+        "CREATE SUBSCRIPTION|DROP PUBLICATION|COMMIT|ENABLE|ending", source, target, "--cutover", "--way-back"
+    )
     sql(target, "INSERT INTO orders DEFAULT VALUES")
     migrate(target, source, "--no-follow")
     repeat("ending|ALTER", target, source, "--abandon")
@@ -202,7 +159,7 @@ def test_each_migration_step_can_be_repeated_after_an_interruption(databases, mo
 
 
 def test_migrate_requires_a_recent_pg_dump_and_keeps_the_password_off_its_command_line(
-    databases, monkeypatch, tmp_path
+    databases, peer_version, monkeypatch, tmp_path
 ):
     source, target = databases
     arguments = source.replace("root@", "root:hunter2@"), target, "--check"
@@ -213,7 +170,7 @@ def test_migrate_requires_a_recent_pg_dump_and_keeps_the_password_off_its_comman
     program.chmod(0o755)
     assert "version 13, which is too old" in migrate(*arguments, exit_code=1)
     program.write_text(
-        f'#!/bin/sh\necho "$PGPASSWORD $*" > "$0.call"\nexec {postgres_program("pg_dump")} "$@"'
+        f'#!/bin/sh\necho "$PGPASSWORD $*" > "$0.call"\nexec {postgres_program("pg_dump", peer_version)} "$@"'
     )
     assert "hunter2" not in migrate(*arguments)
     assert program.with_suffix(".call").read_text().rindex("hunter2") == 0

@@ -1,0 +1,87 @@
+"""What a modern dump needs carries over, and the report names whatever would be lost or would fail later."""
+
+import subprocess
+
+import pytest
+
+from tests.support.migrations import migrate, on_newest_postgres, require_locale, sql
+
+pytestmark = pytest.mark.process
+
+
+@on_newest_postgres
+def test_memberships_and_privileges_of_postgresql_18_carry_over_or_are_reported(databases):
+    source, target = databases
+    sql(
+        source,
+        """CREATE ROLE app; CREATE ROLE readers; CREATE ROLE auditor NOINHERIT; CREATE ROLE guest;
+        GRANT readers TO app; GRANT readers TO auditor WITH ADMIN TRUE; GRANT readers TO guest WITH SET FALSE;
+        CREATE TABLE orders (id int CONSTRAINT has_id NOT NULL, price int, tax int GENERATED ALWAYS AS (price / 5),
+            PRIMARY KEY (id));
+        CREATE TABLE paid_orders (NOT NULL price, PRIMARY KEY (id)) INHERITS (orders);
+        GRANT SELECT, MAINTAIN ON orders TO readers; GRANT SELECT ON paid_orders TO pg_checkpoint""",
+    )
+    roles = subprocess.check_output(["pg_dumpall", "--roles-only", "-d", source])
+    subprocess.run(["psql", "-Xq", target], input=roles, capture_output=True, check=True)
+    output = migrate(source, target, "--yes", "--no-follow")
+    assert [line[4:] for line in output.splitlines() if line.startswith("  - ")] == [
+        "GRANT SELECT ON TABLE public.paid_orders TO pg_checkpoint",
+        "the membership of guest in readers",
+        "the privilege MAINTAIN of readers on 1 table",
+        "public.orders.tax",
+        "public.paid_orders.tax",
+    ]
+    rights = """SELECT rolname, has_table_privilege(oid, 'orders', 'SELECT'),
+            pg_has_role(oid, 'readers', 'MEMBER WITH ADMIN OPTION')
+        FROM pg_roles WHERE rolname IN ('app', 'auditor') ORDER BY 1"""
+    assert sql(target, rights) == sql(source, rights) == [("app", True, False), ("auditor", False, True)]
+
+
+def test_report_names_the_routines_that_cannot_run_on_the_target(databases):
+    source, target = databases
+    sql(
+        source,
+        """CREATE FUNCTION typed() RETURNS int LANGUAGE plpgsql AS 'DECLARE n numeric(9, 2); BEGIN RETURN n; END';
+        CREATE TABLE pages (id serial PRIMARY KEY, title text);
+        CREATE FUNCTION fine() RETURNS bigint LANGUAGE sql AS $$SELECT nextval('pages_id_seq') FROM pages$$;
+        CREATE FUNCTION render() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN NEW.title = xmlelement(name h1, NEW.title); RETURN NEW; END';
+        CREATE PROCEDURE attach() LANGUAGE plpgsql AS 'BEGIN PERFORM lo_creat (-1); END'""",
+    )
+    output = migrate(source, target, "--check")
+    assert "These routines will fail on the target when they are called:" in output
+    assert [line[4:] for line in output.splitlines() if line.startswith("  - ")] == [
+        'public.render: syntax error at or near "h1"',
+        "public.attach: the target has no function lo_creat",
+    ]
+
+
+@on_newest_postgres
+def test_check_fails_if_the_source_has_values_that_the_target_cannot_store(databases):
+    require_locale("ja_JP.UTF-8")
+    source, target = databases
+    sql(
+        source,
+        """CREATE TYPE term AS (ends timestamp, length interval);
+        CREATE TABLE plans (id int PRIMARY KEY, pauses interval[], term term, price money);
+        INSERT INTO plans VALUES (1, '{1 day, -infinity}', '(infinity, 1 day)');
+        CREATE TABLE files (id int PRIMARY KEY, body text); INSERT INTO files VALUES (1, repeat('x', 9000000));
+        ALTER DATABASE db SET lc_monetary = 'ja_JP.UTF-8'""",
+    )
+    obstacles = migrate(source, target, "--check", exit_code=1).partition("cannot replicate")[2]
+    assert "The column pauses of public.plans has an infinite interval" in obstacles
+    assert "The column term" not in obstacles
+    assert "The money values of public.plans have 0 decimal places" in obstacles
+    assert "public.files has a row of more than 8 MB" in obstacles
+
+
+@on_newest_postgres
+def test_check_fails_if_row_security_hides_rows_from_the_sources_user(databases):
+    source, target = databases
+    sql(
+        source,
+        """CREATE ROLE mover LOGIN REPLICATION; GRANT CREATE ON DATABASE db TO mover; CREATE TABLE notes (id int);
+        ALTER TABLE notes OWNER TO mover, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY""",
+    )
+    output = migrate(f"{source}?user=mover", target, "--check", exit_code=1)
+    assert "cannot read all rows of public.notes" in output

@@ -1,0 +1,71 @@
+"""The replication slot that a migration adds to the database that it reads."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from txndb.shell.migrate.database import Database
+from txndb.shell.migrate.display import status_line
+from txndb.shell.migrate.errors import MigrationError
+from txndb.sql.types.lsn import parse_lsn
+
+RELEASE_TIMEOUT_S: Final = 90.0
+"""How long to wait for a slot's reader to disconnect. It exceeds the default of `wal_sender_timeout`."""
+RELEASE_POLL_S: Final = 0.05
+
+
+class Slot:
+    """A slot, whose methods can all be repeated.
+
+    PostgreSQL goes on creating a slot after its client was killed. Such an *unfinished* slot has no position yet.
+    """
+
+    def __init__(self, database: Database, name: str) -> None:
+        self.database = database
+        self.name = name
+
+    def _is_active(self) -> bool | None:
+        """Return None if the slot does not exist."""
+        is_active: bool | None = self.database.value(
+            "SELECT active FROM pg_replication_slots WHERE slot_name = %s", self.name
+        )
+        return is_active
+
+    def create(self) -> None:
+        """Create the slot, or wait for an unfinished one. No subscription may be using it."""
+        waiting = f"Waiting for the {self.database.side}'s running transactions"
+        with status_line() as status:
+            status.show(waiting)
+            while is_active := self._is_active():
+                time.sleep(RELEASE_POLL_S)
+                status.show(waiting)
+            if is_active is None:
+                self.database.rows(
+                    "SELECT 1 FROM pg_create_logical_replication_slot(%s, 'pgoutput')", self.name
+                )
+
+    def current_position(self) -> int:
+        return parse_lsn(self.database.value("SELECT pg_current_wal_lsn()::text"))
+
+    def confirmed_position(self) -> int:
+        """Return the position up to which the subscriber has stored all changes."""
+        query = """SELECT coalesce(confirmed_flush_lsn::text, '0/0') FROM pg_replication_slots
+            WHERE slot_name = %s AND wal_status IS DISTINCT FROM 'lost'"""
+        position = self.database.value(query, self.name)
+        if position is None:
+            raise MigrationError(
+                f"the {self.database.side}'s replication slot {self.name} is missing or was invalidated",
+                "If the URL is right, changes were lost. Use --abandon, and start again with an empty target.",
+            )
+        return parse_lsn(position)
+
+    def drop(self) -> None:
+        cancel_unfinished = """SELECT pg_cancel_backend(active_pid) FROM pg_replication_slots
+            WHERE slot_name = %s AND active AND confirmed_flush_lsn IS NULL"""
+        self.database.rows(cancel_unfinished, self.name)
+        deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
+        while (is_active := self._is_active()) and time.monotonic() < deadline_s:
+            time.sleep(RELEASE_POLL_S)
+        if is_active is not None:
+            self.database.rows("SELECT pg_drop_replication_slot(%s)", self.name)
