@@ -106,6 +106,21 @@ def test_pipeline_of_statements_on_primary_keys_needs_one_round_trip(begin, coun
     assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(30,)]
 
 
+@both_levels
+def test_cascades_that_run_row_by_row_need_no_round_trip_for_each_parent(begin, count_rounds):
+    world, session, _ = shop()
+    world.execute(
+        session,
+        "CREATE TABLE notes (k int PRIMARY KEY, u int UNIQUE, "
+        "a int REFERENCES parents ON DELETE CASCADE, b int REFERENCES parents ON DELETE SET NULL)",
+        "INSERT INTO parents SELECT generate_series(21, 200), 0",
+        "INSERT INTO notes SELECT k, k, k, 201 - k FROM parents",
+        begin,
+    )
+    assert count_rounds(world, session.execute("DELETE FROM parents")) < 30
+    assert world.execute(session, "COMMIT", "SELECT count(*) FROM notes") == [(0,)]
+
+
 @pytest.mark.parametrize("version", [Since.PREFETCH - 1, BINARY_VERSION])
 def test_read_committed_neither_locks_nor_waits_for_a_row_that_does_not_match(version):
     world, first, second = shop(version)

@@ -74,7 +74,12 @@ class ForeignKeyTables:
     async def set_up(self, client: SqlClient) -> None:
         await client.single("CREATE TABLE parents (k INT PRIMARY KEY)")
         await client.single(
-            "CREATE TABLE children (k INT PRIMARY KEY, p INT, CONSTRAINT kin FOREIGN KEY (p) REFERENCES parents)"
+            "CREATE TABLE children (k INT PRIMARY KEY, p INT, "
+            f"CONSTRAINT kin FOREIGN KEY (p) REFERENCES parents {self.rng.choice(_ACTIONS)})"
+        )
+        await client.single("INSERT INTO parents VALUES (1), (2), (3)", writes=True)
+        await client.single(
+            "INSERT INTO children VALUES (1000001, 1), (1000002, 2), (1000003, 3)", writes=True
         )
         await client.single("CREATE INDEX children_p ON children (p)")
 

@@ -22,7 +22,7 @@ from txndb.sql.executor.foreign_keys import RemovedKeys
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.writer import CHANGED_AT_ONCE, txn_of
+from txndb.sql.executor.writer import CHANGED_AT_ONCE, keys_freed_by_delete, txn_of
 from txndb.txn.api import Lock
 
 ENTRY_BYTES: Final = 3 * HASH_ENTRY_BYTES
@@ -43,7 +43,11 @@ class UpcomingKeys:
 class ChildCache:
     """The children that one foreign key has for a stretch of the upcoming keys."""
 
-    def __init__(self, search: ChildSearch, upcoming: UpcomingKeys, lock: Lock, x: ExecContext) -> None:
+    def __init__(
+        self, search: ChildSearch, upcoming: UpcomingKeys, lock: Lock, x: ExecContext, *, deletes: bool
+    ) -> None:
+        """With `deletes`, it also takes the locks for deleting the children, which saves a request for each key."""
+        self._deletes = deletes
         self._search = search
         self._upcoming = upcoming
         self._lock = lock
@@ -86,6 +90,9 @@ class ChildCache:
         self.clear()
         keys = dict(self._upcoming.items[positions.start : positions.stop])
         async for table, rows in self._search.find(keys, self._x, self._lock):
+            if self._deletes:
+                row_keys = table.codec.primary.unique_keys(rows)
+                await txn_of(self._x).lock(keys_freed_by_delete(table.codec, rows, row_keys))
             for key, row in table.with_parent_keys(rows):
                 self._candidates.setdefault(key, {})[table.codec.key_of(row)] = (table, row)
             if self._account.add(rows_bytes(rows) + len(rows) * ENTRY_BYTES):

@@ -24,7 +24,7 @@ from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.executor.spool import Spool
-from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writer import in_turns, txn_of
 from txndb.sql.plan.expr import Col, InList, Param
@@ -124,7 +124,9 @@ class TableSearch:
 
     def with_parent_keys(self, rows: Rows) -> Iterator[tuple[bytes, Row]]:
         """Pair each row that refers to a parent with that parent's key."""
-        rows = [row for row in rows if None not in [row[p] for p in self._reference.columns]]
+        columns = self._reference.columns
+        if has_nulls(rows, columns):
+            rows = [row for row in rows if None not in [row[p] for p in columns]]
         return zip(self._reference.keys_of(rows), rows, strict=True)
 
     def _referring_rows(self, rows: Rows, removed: RemovedKeys) -> Rows:

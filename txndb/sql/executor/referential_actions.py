@@ -76,7 +76,8 @@ class ReferentialAction:
 
     def new_cache(self, upcoming: UpcomingKeys, x: ExecContext) -> ChildCache:
         """Return a cache for the children of keys that `apply` is going to get one at a time."""
-        return ChildCache(self.search, upcoming, Lock.EXCLUSIVE if self.writes else Lock.SHARED, x)
+        lock = Lock.EXCLUSIVE if self.writes else Lock.SHARED
+        return ChildCache(self.search, upcoming, lock, x, deletes=self.kind == CASCADE and not self.on_update)
 
     async def apply(
         self, removed: RemovedKeys, new: Rows, x: ExecContext, cache: ChildCache | None = None

@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from itertools import groupby
 from operator import is_not, itemgetter
 
@@ -249,7 +249,7 @@ class RowWriter:
         """
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.published = published_writes(catalog, codec)
-        self._is_referenced = is_referenced(catalog, codec.table)
+        self.is_referenced = is_referenced(catalog, codec.table)
         self._has_after_checks = has_after_checks(catalog, codec.table)
         self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else (set(), set())
 
@@ -264,7 +264,7 @@ class RowWriter:
             self.published.on_written(txn_of(x), old, new)
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
-        if self._has_after_checks and (new or (old and self._is_referenced)):
+        if self._has_after_checks and (new or (old and self.is_referenced)):
             if not (old and new) or self._needs_check(old, new):
                 x.check_queue().append(RowChanges(self.codec.table, old, new, below), x.budget)
 
@@ -320,7 +320,7 @@ class RowWriter:
         has_primary_key = self.codec.table.has_primary_key
         keys = row_keys if has_primary_key else []
         if self.unique:
-            keys = keys + self._unique_entry_keys(rows)
+            keys = keys + _unique_entry_keys(self.unique, rows)
         if not keys:
             return
         txn = txn_of(x)
@@ -343,15 +343,6 @@ class RowWriter:
         raise InternalError(
             f'found a duplicate key in table "{self.codec.table.name}", but none of the inserted rows has it'
         )
-
-    def _unique_entry_keys(self, rows: Rows) -> list[bytes]:
-        """Return the keys that these rows claim in the unique secondary indexes."""
-        keys: list[bytes] = []
-        for index in self.unique:
-            keys += index.unique_keys(
-                rows if index.are_all_alone(rows) else list(filter(index.is_alone, rows))
-            )
-        return keys
 
     async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
         """Replace the rows `old` by `new`. `in_place` means that no indexed column was assigned."""
@@ -382,7 +373,7 @@ class RowWriter:
         rows = await read_index_values(self.codec, txn, rows)
         codec = self.codec
         keys = codec.primary.unique_keys(rows)
-        await txn.lock([*map(existence_key_of, keys), *self._unique_entry_keys(rows)])
+        await txn.lock(keys_freed_by_delete(codec, rows, keys))
         for index in codec.secondary:
             keys += index.entry_keys(index.rows_held(rows))
         txn.put_all(dict.fromkeys(keys))
@@ -391,6 +382,22 @@ class RowWriter:
                 for i in piece:
                     txn.put_all({key: None for key, _ in _derived_writes(codec, rows[i])})
         self.queue_after_checks(x, rows, [], below)
+
+
+def _unique_entry_keys(indexes: Iterable[IndexCodec], rows: Rows) -> list[bytes]:
+    """Return the keys that these rows claim in those of the secondary indexes that are unique."""
+    keys: list[bytes] = []
+    for index in indexes:
+        if index.unique:
+            keys += index.unique_keys(
+                rows if index.are_all_alone(rows) else list(filter(index.is_alone, rows))
+            )
+    return keys
+
+
+def keys_freed_by_delete(codec: TableCodec, rows: Rows, row_keys: list[bytes]) -> list[bytes]:
+    """Return what a delete locks besides the rows: their existence keys and their unique index entries."""
+    return [*map(existence_key_of, row_keys), *_unique_entry_keys(codec.secondary, rows)]
 
 
 def txn_of(x: ExecContext) -> PointTxn:

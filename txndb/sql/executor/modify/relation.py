@@ -226,10 +226,21 @@ class ResultRelation:
             changes.append((existing, stored))
         if error is not None:
             raise error
-        for _, run in groupby(changes, key=lambda change: change[0] is None):
-            old, new_rows = zip(*run, strict=True)
-            self.writer.queue_after_checks(x, list(filter(None, old)), list(new_rows))
+        self._queue_upserted(changes, x)
         return [(*stored, existing is not None) for existing, stored in changes]
+
+    def _queue_upserted(self, changes: list[tuple[Row | None, Row]], x: ExecContext) -> None:
+        """Queue the checks of inserted and updated rows, each given with its previous version or None."""
+        if not self.writer.is_referenced:
+            # No action can show the order. An inserted row may have taken a key that an updated row gave up.
+            changes = sorted(changes, key=_is_insert)
+        for _, run in groupby(changes, key=_is_insert):
+            old, new = zip(*run, strict=True)
+            self.writer.queue_after_checks(x, list(filter(None, old)), list(new))
+
+
+def _is_insert(change: tuple[Row | None, Row]) -> bool:
+    return change[0] is None
 
 
 def _current_value(key: bytes, txn: PointTxn, locked: dict[bytes, bytes | None]) -> bytes | None:
