@@ -89,3 +89,17 @@ def test_cutover_names_a_differing_row_and_accepts_only_the_named_differences(da
     )
     assert "match its own text search:\n  - public.posts.words" in output
     assert sql(target, "SELECT count(*) FROM posts WHERE words @@ to_tsquery('english', 'added')") == [(1,)]
+
+
+@on_newest_postgres
+def test_table_that_was_created_anew_on_the_source_must_be_copied_again(databases):
+    source, target = databases
+    sql(source, "CREATE TABLE rates (id int PRIMARY KEY)")
+    migrate(source, target, "--yes", "--no-follow")
+    replacing = "DROP TABLE rates; CREATE TABLE rates (id int PRIMARY KEY)"
+    sql(source, replacing)
+    assert "no longer published: public.rates" in migrate(source, target, "--yes", "--cutover", exit_code=1)
+    sql(source, "INSERT INTO rates VALUES (1)")
+    sql(target, replacing)
+    migrate(source, target, "--yes", "--no-follow")
+    assert sql(target, "TABLE rates") == [(1,)]

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.migrations import LEFTOVERS, migrate, on_newest_postgres, require_locale, sql
 from tests.support.waiting import wait_until
+from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE
+from txndb.shell.migrate.migration import Migration
 
 pytestmark = pytest.mark.process
 
@@ -61,3 +63,23 @@ def test_way_back_that_would_stop_is_reported_at_the_start_and_refused_before_th
         assert "cannot read the money values that txndb sends for public.prices" in output
         assert "public.keyed" not in output
     assert sql(target, "SELECT subenabled FROM pg_subscription") == [(True,)]
+
+
+@on_newest_postgres
+def test_failed_repetition_of_a_cutover_keeps_the_way_back_that_is_already_running(databases, monkeypatch):
+    source, target = databases
+    sql(source, "CREATE TABLE orders (id int PRIMARY KEY)")
+    migrate(source, target, "--yes", "--no-follow")
+    cutover = source, target, "--yes", "--cutover", "--way-back"
+
+    def interrupt_the_last_step(migration, drop=Migration.drop_subscription):
+        if migration.source.side == "source":
+            raise KeyboardInterrupt
+        drop(migration)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Migration, "drop_subscription", interrupt_the_last_step)
+        migrate(*cutover, exit_code=INTERRUPTED_EXIT_CODE)
+    sql(source, "INSERT INTO orders VALUES (1)")
+    assert "The replication has ended." in migrate(*cutover, exit_code=1)
+    assert sql(source, "SELECT subenabled FROM pg_subscription") == [(True,)]

@@ -61,7 +61,8 @@ def cut_over(
             _end_replication(migration, prepare_target, timeout_s)
     except MigrationError as error:
         with suppress(MigrationError):  # The next run tries again, and the first error says more.
-            way_back.remove()
+            if (way_back.state() or State()).phase is not Phase.REPLICATING:
+                way_back.remove()
         raise MigrationError(str(error), _after_failure(migration)) from None
     try:
         migration.stop()
@@ -116,7 +117,13 @@ def _check_complete(migration: Migration, state: State) -> None:
         raise MigrationError(
             f"the target lacks these tables: {', '.join(sorted(unknown))}", f"Create them there. {advice}"
         )
-    if waiting := shared - migration.copied_tables():
+    copied = shared & migration.copied_tables()
+    if state.phase is Phase.REPLICATING and (replaced := copied - migration.publication.tables()):
+        raise MigrationError(
+            f"these tables are no longer published: {', '.join(sorted(replaced))}",
+            f"If they were created anew on the source, do the same on the target. {advice}",
+        )
+    if waiting := shared - copied:
         raise MigrationError(f"these tables have not been copied: {', '.join(sorted(waiting))}", advice)
     print_list("The rows of these tables stay behind:", sorted(migration.source.tables().keys() - shared))
 
