@@ -85,3 +85,13 @@ def test_check_fails_if_row_security_hides_rows_from_the_sources_user(databases)
     )
     output = migrate(f"{source}?user=mover", target, "--check", exit_code=1)
     assert "cannot read all rows of public.notes" in output
+
+
+@on_newest_postgres
+def test_check_tries_the_connection_that_the_subscription_will_use(databases):
+    source, target = databases
+    output = migrate(source, target, "--check", "--source-address", f"{source}_misspelled", exit_code=1)
+    assert "give --source-address" in output
+    sql(source, "CREATE TABLE orders AS SELECT 1 AS id")
+    migrate(f"{source}?target_session_attrs=read-write&sslmode=allow", target, "--yes", "--no-follow")
+    assert sql(target, "TABLE orders") == [(1,)]

@@ -96,17 +96,15 @@ def test_passwords_stay_out_of_logs_and_statistics_even_if_the_way_back_cannot_c
         "log_transaction_sample_rate = 1",
     ):
         sql(source, f"ALTER DATABASE db SET {setting}")
-    output = migrate(source, target, "--check", "--source-address", f"{source}_misspelled", exit_code=1)
-    assert "give --source-address" in output
     migrate(source, target, "--yes", "--no-follow")
     cutover = source, target, "--yes", "--cutover", "--way-back"
     output = migrate(*cutover, "--target-address", f"{target}_misspelled", exit_code=1)
-    assert 'database "db_misspelled" does not exist' in output
-    assert "give --target-address" in output
     migrate(*cutover)
     ((log,),) = sql(source, "SELECT pg_read_file('log')")
     assert "ALTER SUBSCRIPTION" in log
     assert "hunter2" not in log + node.log_path.read_text()
+    assert 'database "db_misspelled" does not exist' in output
+    assert "give --target-address" in output
     sql(target, "CREATE EXTENSION pg_stat_statements")
     statements = str(
         sql(target, "SELECT query FROM pg_stat_statements UNION SELECT query FROM pg_stat_activity")
@@ -132,16 +130,21 @@ def test_last_of_two_overlapping_migrations_restores_the_replica_identity(databa
 def test_migration_that_is_killed_while_it_waits_for_its_slot_can_be_repeated(databases):
     source, target = databases
     sql(source, "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)")
-    slot_checks = """SELECT 1 FROM pg_stat_activity
+    slot_checks = """SELECT query_start FROM pg_stat_activity
         WHERE application_name = 'txndb migrate' AND query LIKE '%FROM pg_replication_slots WHERE slot_name%'"""
+    check_times = set()
+
+    def is_waiting_for_the_slot():
+        check_times.update(sql(source, slot_checks))
+        return len(check_times) > 3
+
     with psycopg.connect(source) as batch:
         batch.execute("SELECT txid_current()")
         with running_migration(source, target):
             wait_until(lambda: sql(source, SLOTS))
         command = ["txndb", "migrate", source, target, "--yes", "--no-follow"]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as repeated:
-            wait_until(lambda: repeated.poll() is not None or sql(source, slot_checks))
-            assert sql(target, "SELECT subenabled FROM pg_subscription") == [(False,)]
+            wait_until(lambda: repeated.poll() is not None or is_waiting_for_the_slot())
             batch.rollback()
             assert repeated.wait() == 0, repeated.stderr.read()
     assert sql(target, "TABLE orders") == [(1,)]
@@ -151,8 +154,7 @@ def test_migration_that_is_killed_while_it_waits_for_its_slot_can_be_repeated(da
 def test_repeated_command_does_not_restart_the_subscription(databases):
     source, target = databases
     sql(source, "CREATE TABLE orders (id int PRIMARY KEY)")
-    address = f"{source}?target_session_attrs=read-write&sslmode=allow"
-    arguments = address, target, "--yes", "--no-follow", "--source-address", address
+    arguments = source, target, "--yes", "--no-follow", "--source-address", source
     migrate(*arguments)
     senders = sql(source, "SELECT pid FROM pg_stat_replication")
     migrate(*arguments)

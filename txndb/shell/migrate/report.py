@@ -12,7 +12,7 @@ import click
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import counted, print_list
 from txndb.shell.migrate.errors import MigrationError
-from txndb.shell.migrate.identities import print_identity_changes
+from txndb.shell.migrate.identities import identity_obstacles, print_identity_changes
 from txndb.shell.migrate.migration import Migration
 from txndb.shell.migrate.obstacles import check_may_publish, check_servers, refuse
 from txndb.shell.migrate.rights import lost_rights
@@ -112,7 +112,10 @@ def _warnings(
             difference.text for difference in schema_differences(source, target)
         ],
         "The replication can stop for these reasons:": stopping_changes(target, source, tables),
-        "A cutover with --way-back will be refused for these reasons:": against_way_back,
+        "A cutover with --way-back will be refused for these reasons:": [
+            *against_way_back,
+            *identity_obstacles(target, source, tables),
+        ],
     }
 
 
