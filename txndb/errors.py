@@ -218,10 +218,9 @@ def ignoring_expected_errors() -> Iterator[None]:
     """Suppress the errors that input or an unavailable cluster can cause, but let an `InternalError` through."""
     try:
         yield
-    except InternalError:
-        raise
-    except TxndbError:
-        pass
+    except TxndbError as error:
+        if isinstance(error, InternalError):
+            raise
 
 
 class CorruptionError(TxndbError, sqlstate=SqlState.DATA_CORRUPTED):

@@ -28,7 +28,7 @@ from txndb.sql.types import (
 )
 from txndb.sql.types.datetime.calendar import DATE_END, DATE_MIN, TIMESTAMP_END, TIMESTAMP_MIN
 from txndb.sql.types.datetime.interval import Interval
-from txndb.sql.types.representations import to_single
+from txndb.sql.types.numeric.floats import to_single
 
 INT32 = st.integers(-(2**31), 2**31 - 1)
 INT64 = st.integers(-(2**63), 2**63 - 1)

@@ -40,8 +40,8 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.numeric import decimals, money
+from txndb.sql.types.numeric.floats import to_single
 from txndb.sql.types.ordering import sort_key
-from txndb.sql.types.representations import to_single
 
 
 def _sum_step(state: int | None, value: int) -> int:

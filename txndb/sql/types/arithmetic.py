@@ -19,7 +19,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz, negate
 from txndb.sql.types.numeric.decimals import division_by_zero
-from txndb.sql.types.representations import to_single
+from txndb.sql.types.numeric.floats import to_single
 from txndb.sqlstate import SqlState
 
 

@@ -37,8 +37,8 @@ from txndb.sql.types.json import scalars as jsonscalars
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals, money
-from txndb.sql.types.numeric.floats import toward_exact
-from txndb.sql.types.representations import numeric_to_single, parse_name, strip_blanks, to_single
+from txndb.sql.types.numeric.floats import numeric_to_single, to_single, toward_exact
+from txndb.sql.types.representations import parse_name, strip_blanks
 from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 

@@ -29,7 +29,7 @@ from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
-from txndb.sql.types.numeric.floats import format_float, format_float4, toward_exact
+from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors, words
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
@@ -173,22 +173,6 @@ def parse_float4(text: str, ctx: EvalContext) -> float:
             SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'"{text.strip()}" is out of range for type real'
         )
     return to_single(value)
-
-
-def to_single(value: float) -> float:
-    """Round to single precision. Raise 22003 on overflow, or if a nonzero value rounds to zero."""
-    try:
-        result = float(struct.unpack("!f", struct.pack("!f", value))[0])
-    except OverflowError:
-        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
-    if result == 0 and value != 0:
-        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
-    return result
-
-
-def numeric_to_single(value: Decimal) -> float:
-    """Cast NUMERIC to FLOAT4."""
-    return to_single(toward_exact(decimals.to_float(value), value))
 
 
 def parse_text_value(text: str, ctx: EvalContext) -> str:

@@ -7,11 +7,16 @@ decimal on the interval's boundary, so it prints 1e+23 where PostgreSQL prints 9
 
 from __future__ import annotations
 
+import struct
 from decimal import ROUND_CEILING, ROUND_FLOOR, ROUND_HALF_EVEN, Context, Decimal
 from functools import lru_cache
 from itertools import count
 from math import frexp, inf, isfinite, ldexp, nextafter, ulp
 from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.types.numeric import decimals
+from txndb.sqlstate import SqlState
 
 _SINGLE_BITS: Final = 24
 _SINGLE_EXPONENT_MIN: Final = -125
@@ -109,3 +114,19 @@ def toward_exact(rounded: float, number: str | int | Decimal) -> float:
     if exact == approximate:
         return rounded
     return nextafter(rounded, inf if exact > approximate else -inf)
+
+
+def to_single(value: float) -> float:
+    """Round to single precision. Raise 22003 on overflow, or if a nonzero value rounds to zero."""
+    try:
+        result = float(struct.unpack("!f", struct.pack("!f", value))[0])
+    except OverflowError:
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
+    if result == 0 and value != 0:
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
+    return result
+
+
+def numeric_to_single(value: Decimal) -> float:
+    """Cast NUMERIC to FLOAT4."""
+    return to_single(toward_exact(decimals.to_float(value), value))
