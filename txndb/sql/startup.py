@@ -6,7 +6,6 @@ from txndb.errors import TxndbError, ignoring_expected_errors, sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
-from txndb.sql.catalog.name_lists import stored_setting
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
@@ -77,7 +76,7 @@ async def open_maintenance_session(
         database = catalog.databases()[0]
     options = dict.fromkeys(("statement_timeout", "transaction_timeout", "lock_timeout"), "0")
     options["default_transaction_read_only"] = "off"
-    options |= {"application_name": name, "search_path": stored_setting("search_path", search_path)}
+    options |= {"application_name": name, "search_path": search_path}
     return _new_session(services, catalog, role, database, options)
 
 

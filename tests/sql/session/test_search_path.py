@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from tests.support.sql.harness import Database, outcome, rows, run_async
-from txndb.errors import SqlError
-from txndb.server.config import ConfigError, parse_settings
+from txndb.server.config import parse_settings
 from txndb.server.pg.startup import session_options
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.session.session import Session
@@ -78,8 +77,7 @@ def test_fallback_follows_the_schemas_that_other_sessions_create_and_drop() -> N
         await create_tenant(admin, "Acme")
         await expect("Acme")
         assert warnings_of(session) == [
-            'schema "acme" does not exist, so search_path uses schema "Acme"; '
-            'write the name in double quotes, as "Acme"'
+            'schema "acme" does not exist, so search_path uses "Acme"; write that instead'
         ]
         await create_tenant(admin, "acme")
         await expect("acme")
@@ -120,15 +118,28 @@ def test_settings_of_roles_and_databases_keep_names_with_commas_and_quotes() -> 
     run_async(check())
 
 
-def test_malformed_list_is_refused_at_startup() -> None:
+@pytest.mark.parametrize(
+    ("statement", "schema"),
+    [
+        ("SET search_path = 'acme, public'", "acme"),
+        ("SET search_path = 'nosuch,acme', public", "acme"),
+        ("""SET search_path = '"$user", "My Tenant", public'""", "My Tenant"),
+        ("""SET search_path = '"acme"', public""", "acme"),
+        ("SELECT set_config('search_path', 'My Tenant, public', false)", "My Tenant"),
+        ("SELECT set_config('search_path', 'Acme,,public,', false)", "acme"),
+    ],
+)
+def test_lists_that_only_earlier_releases_read_correctly_work_with_a_warning(
+    statement: str, schema: str
+) -> None:
     async def check() -> None:
-        database = await Database().start()
-        with pytest.raises(SqlError, match='invalid value for parameter "search_path"'):
-            await open_session(database.services, "root", "defaultdb", {"search_path": "a b"})
+        _, session = await database_with("acme", "My Tenant")
+        await rows(session, statement)
+        assert [await tenant_of(session) for _ in range(2)] == [schema] * 2
+        warnings = warnings_of(session)
+        assert 0 < len(warnings) == len(set(warnings))
 
     run_async(check())
-    with pytest.raises(ConfigError, match="invalid value"):
-        parse_settings(["search_path=a,"])
 
 
 def test_malformed_list_that_an_earlier_release_stored_keeps_its_meaning() -> None:

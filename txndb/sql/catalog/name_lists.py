@@ -48,11 +48,6 @@ def setting_text(setting: str, values: Iterable[str]) -> str:
     return ", ".join(map(quote_ident, values) if setting == "search_path" else values)
 
 
-def stored_setting(setting: str, text: str) -> str:
-    """Return a value from a function or a job in a form that SET accepts.
-
-    Earlier releases stored any text as a `search_path`, and split it at its commas.
-    """
-    if setting != "search_path" or is_name_list(text):
-        return text
-    return setting_text(setting, filter(None, (part.strip().strip('"') for part in text.split(","))))
+def cut_at_commas(text: str) -> list[str]:
+    """Return the names in a `search_path` as earlier releases read it, which accepted any text."""
+    return list(filter(None, (part.strip().strip('"') for part in text.split(","))))

@@ -92,7 +92,7 @@ class UtilityStatements:
             raise sql_error(SqlState.ACTIVE_SQL_TRANSACTION, f"{what} cannot run inside a transaction block")
         if writing and block is not None:
             await session.runner.materialize(block)
-        if session.context.search_path.folded and not isinstance(node, _WITHOUT_NAMES):
+        if session.context.search_path.ambiguous and not isinstance(node, _WITHOUT_NAMES):
             async with session.context.using_newest_catalog(block):
                 pass  # This brings the search path up to date.
         try:

@@ -30,7 +30,6 @@ from txndb.errors import (
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
-from txndb.sql.catalog.name_lists import stored_setting
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.without_effect import is_setting_without_effect
@@ -251,7 +250,7 @@ class CallStack:
         try:
             for name, value in settings:
                 try:
-                    own.set_for(name, stored_setting(name, value), local=True)
+                    own.set_for(name, value, local=True)
                 except SqlError:  # earlier releases stored any value for a setting without effect
                     if not is_setting_without_effect(name):
                         raise

@@ -132,7 +132,7 @@ class SessionContext:
             tracking = self._tracking_catalog = catalog.tracking(read_set)
         self.functions.catalog = tracking
         catalog.name_types()
-        if self.search_path.folded:
+        if self.search_path.ambiguous:
             self.search_path.follow(tracking)
         return tracking
 

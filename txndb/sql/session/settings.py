@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from txndb.errors import SqlError, sql_error
@@ -57,18 +56,13 @@ _DATE_ORDERS: Final = {
 }
 
 
-def _name_list(key: str, value: str) -> str:
-    """Return the value of a parameter that is a list of names, or raise 22023 if it is malformed."""
-    if not is_name_list(value):
-        error = SETTINGS[key].invalid(value)
-        error.detail = "List syntax is invalid."
-        raise error
-    return value
-
-
 def _date_style(value: str, before: str) -> str:
     """Parse a date style and field order. A part that is not given keeps its value from `before`."""
-    words = {entry.name.lower() for entry in split_names(_name_list("datestyle", value))}
+    if not is_name_list(value):
+        error = SETTINGS["datestyle"].invalid(value)
+        error.detail = "List syntax is invalid."
+        raise error
+    words = {entry.name.lower() for entry in split_names(value)}
     styles = {_DATE_STYLES[word] for word in words if word in _DATE_STYLES}
     orders = {_DATE_ORDERS[word] for word in words if word in _DATE_ORDERS}
     if len(styles) > 1 or len(orders) > 1 or words - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
@@ -112,7 +106,6 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",
-    "search_path": partial(_name_list, "search_path"),
     "timezone": _normalize_zone,
     "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),

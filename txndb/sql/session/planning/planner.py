@@ -157,7 +157,7 @@ class Planner:
             info.database_id,
             info.database,
             info.search_path,
-            self._search_path.folded,
+            self._search_path.ambiguous,
             info.privileges_key,
             info.planner_settings,
         )
@@ -166,7 +166,7 @@ class Planner:
         """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
-        if self._search_path.folded:
+        if self._search_path.ambiguous:
             self._search_path.follow(catalog.tracking(None))
         executable = self._services.plans.get(self._cache_key(source))
         return (
@@ -276,7 +276,7 @@ class Planner:
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)
         catalog.name_types()
-        if self._search_path.folded:
+        if self._search_path.ambiguous:
             self._search_path.follow(tracking)  # The plan depends on which of these schemas exist.
         bind_context = BindContext(tracking, context.info, self._services.virtual, [], context.env)
         try:
