@@ -235,6 +235,22 @@ def test_money_without_cents_stops_the_copy_instead_of_changing_its_value(sides)
     assert status(sub, "error_code") == ("22P02",)
 
 
+def test_changes_from_before_a_change_of_type_arrive_intact_after_another_table_is_copied(sides):
+    pub, sub = sides
+    pub.execute("CREATE TABLE t (k int PRIMARY KEY, v int)")
+    sub.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
+    subscribe(pub, sub)
+    sub.execute("ALTER SUBSCRIPTION s DISABLE")
+    pub.execute("INSERT INTO t VALUES (1, 100)")
+    pub.execute("ALTER TABLE t ALTER v TYPE text")
+    for side in sides:
+        side.execute("CREATE TABLE late (k int)")
+    sub.execute("ALTER SUBSCRIPTION s REFRESH PUBLICATION")
+    sub.execute("ALTER SUBSCRIPTION s ENABLE")
+    catch_up(pub, sub)
+    assert contents(sub) == [("(1,100)",)]
+
+
 def test_oversized_message_stops_the_subscription_and_can_be_skipped(sides):
     pub, sub = sides
     for side in sides:

@@ -1,8 +1,11 @@
 """One run of a subscription's job.
 
-    load the checkpoint → connect → check the slot → copy the new tables → stream
-            ↑                                                                │ any error
-            └──────────────────────── report it, and wait ───────────────────┘
+    load the checkpoint → connect → check the slot → copy the new tables → connect and check again → stream
+            ↑                                                                                          │ any error
+            └───────────────────────────────────── report it, and wait ────────────────────────────────┘
+
+The stream has a connection of its own. PostgreSQL caches the definition of each table that a session's queries open,
+and would decode older changes with it. After a change of a column's type, it would then send wrong values.
 
 Nothing in memory survives an error except the report, so an unknown outcome needs no special case (rule X19). The run
 ends when its claim is lost, which every ALTER SUBSCRIPTION causes.
@@ -41,7 +44,7 @@ from txndb.sql.jobs.records import (
 )
 from txndb.sql.session.guard import CANCEL_AGAIN_S
 from txndb.sql.session.session import Session
-from txndb.sql.subscriptions.publisher import Publisher
+from txndb.sql.subscriptions.publisher import ColumnName, Publisher
 from txndb.sql.subscriptions.receiver import FEEDBACK_S, Receiver
 from txndb.sql.subscriptions.state import (
     Checkpoint,
@@ -160,7 +163,10 @@ class Worker:
             for member in list(self._checkpoint.members.values()):
                 if member.needs_copy:
                     await self._as_statement(partial(self._copy, publisher, member.table_id))
-            await self._stream(subscription, publisher)
+            generated = await publisher.generated_columns()
+        async with connected(self._session, subscription, secrets) as publisher:
+            await self._check_slot(subscription, publisher)
+            await self._stream(subscription, publisher, generated)
 
     def _find_subscription(self, c: DdlContext) -> SubscriptionDesc:
         for subscription in c.catalog.tracking(None).subscriptions():
@@ -234,9 +240,10 @@ class Worker:
         report.copying_table_id = 0
         self._on_progress()
 
-    async def _stream(self, subscription: SubscriptionDesc, publisher: Publisher) -> None:
+    async def _stream(
+        self, subscription: SubscriptionDesc, publisher: Publisher, generated: frozenset[ColumnName]
+    ) -> None:
         services = self._services
-        generated = await publisher.generated_columns()
         await publisher.start_stream(subscription.slot_name, self._checkpoint.progress.lsn)
         receiver = Receiver(
             publisher.connection, self._checkpoint, services.budget, services.wall_us, subscription.skip_lsn
