@@ -8,6 +8,7 @@ Errors that txndb's own code needs to catch have their own classes. The attribut
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Self
@@ -221,6 +222,22 @@ def ignoring_expected_errors() -> Iterator[None]:
     except TxndbError as error:
         if isinstance(error, InternalError):
             raise
+
+
+def log_if_internal(error: BaseException) -> None:
+    """Log an error that is about to be dropped, if it shows a bug."""
+    if isinstance(error, InternalError):
+        logging.getLogger("txndb").error("an optional step failed with an internal error", exc_info=error)
+
+
+@contextmanager
+def best_effort(*others: type[Exception]) -> Iterator[None]:
+    """Suppress `others` and all errors of txndb in a step that must not fail its caller, but log an `InternalError`."""
+    suppressed = (TxndbError, *others)
+    try:
+        yield
+    except suppressed as error:
+        log_if_internal(error)
 
 
 class CorruptionError(TxndbError, sqlstate=SqlState.DATA_CORRUPTED):

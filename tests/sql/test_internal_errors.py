@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import new_session, rows, run_async
-from txndb.errors import InternalError, SqlError
+from txndb.errors import InternalError, SqlError, UnavailableError, best_effort
 from txndb.sql.executor.codegen import Codegen
 
 
@@ -57,3 +57,10 @@ def test_expression_that_its_object_does_not_have_is_null() -> None:
             assert await rows(session, sql) == [(None,), (None,)]
 
     run_async(check())
+
+
+def test_optional_step_logs_an_internal_error_and_no_other(caplog: pytest.LogCaptureFixture) -> None:
+    for error in (InternalError("bug"), UnavailableError("no quorum"), TimeoutError()):
+        with best_effort(TimeoutError):
+            raise error
+    assert [str(record.exc_info[1]) for record in caplog.records] == ["bug"]

@@ -15,7 +15,7 @@ import msgspec
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import decode_table_prefix
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import TxndbError, UnavailableError, log_if_internal
 from txndb.memory import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
@@ -78,7 +78,8 @@ class ActivityCollector:
             try:
                 response = await node.call_member(peer.node, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(response, type=answer)
-            except (TxndbError, msgspec.DecodeError):
+            except (TxndbError, msgspec.DecodeError) as error:
+                log_if_internal(error)
                 return None
 
         peers = [member for member in node.all_members() if member.node in node.live_peers]

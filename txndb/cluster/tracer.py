@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.role import NodeRole
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import TxndbError, UnavailableError, log_if_internal
 from txndb.ids import NodeId
 from txndb.txn.gather import gather
 from txndb.txn.tracing import Span
@@ -40,7 +40,8 @@ class Tracer:
             try:
                 response = await node.call_member(peer, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(response, type=list[Span])
-            except (TxndbError, msgspec.DecodeError):
+            except (TxndbError, msgspec.DecodeError) as error:
+                log_if_internal(error)
                 return []
 
         parts = await gather(

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.node import Node
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 
 _WAIT_S: Final = 0.5
 
@@ -33,5 +32,5 @@ class BackgroundRead:
             await asyncio.wait([self._task], timeout=_WAIT_S)
 
     async def _run(self) -> None:
-        with suppress(TxndbError):
+        with best_effort():
             await self._read()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
 from txndb.console.background import BackgroundRead
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
@@ -64,7 +63,7 @@ class CatalogReader:
         due = [table for table in tables if self._measured_us[table.id] <= never_us]
         for table in sorted(due, key=lambda table: self._measured_us[table.id])[:_TABLES_PER_RUN]:
             self._measured_us[table.id] = now_us()
-            with suppress(TxndbError, TimeoutError):
+            with best_effort(TimeoutError):
                 async with asyncio.timeout(_MEASURE_TIMEOUT_S):
                     data, *others = [
                         sum(await service.index_bytes(None, table, one)) for one in table.all_indexes

@@ -13,7 +13,7 @@ from typing import Final
 
 from txndb.cluster.environment import Transport
 from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
-from txndb.errors import TxndbError
+from txndb.errors import TxndbError, log_if_internal
 from txndb.server.config import ConfigError
 
 METHOD: Final = "founding"
@@ -50,6 +50,7 @@ async def _ask(transport: Transport, address: str) -> bytes | None:
     for method in ("cluster-id", METHOD):
         try:
             return await transport.call(address, method, b"", CHECK_TIMEOUT_US)
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             continue
     return None

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import TxndbError, ignoring_expected_errors
+from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
 from txndb.sql.bridge import bridged
 from txndb.sql.commands.backup_job import BackupDetails, resume_backup
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
@@ -95,7 +95,8 @@ class JobAdopter:
             self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
             backup = await read_last_backup(self._services.kv.snapshot())
             self._services.jobs.last_backup_us = -math.inf if backup is None else backup.created_us
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             self._poll_within(self._busy_poll_us)
         finally:
             self._is_polling = False
@@ -154,7 +155,8 @@ class JobAdopter:
         details = await services.jobs.read_details(record.id, LocationDetails)
         try:
             await (await services.admin.open_location(details.location)).read(details.marker)
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             self._unreachable[record.id] = self._monotonic_us() + self._idle_poll_us
             return False
         return True

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.key_versions import (
     has_collated_keys,
@@ -107,7 +106,7 @@ class CollationCheck:
                 self._sampled.add(index.id)
 
     async def _sample_differs(self, table: TableDesc, index: IndexDesc) -> bool:
-        with suppress(TimeoutError, TxndbError):
+        with best_effort(TimeoutError):
             async with asyncio.timeout(SAMPLE_WAIT_S):
                 return not await StoredKeys(table, index).sample_matches(self._services.kv.snapshot())
         return False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.errors import TxndbError, ignoring_expected_errors, sql_error
+from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
@@ -47,7 +47,8 @@ async def open_session(
             for schema in orphaned_schemas(services, catalog, found.id):
                 with session.context.identity.acting_as(None, ROOT_ROLE_ID):
                     await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             services.swept.discard(found.id)  # the next session tries again
     return session
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import TxndbError, UnavailableError, log_if_internal
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn.gather import gather
@@ -103,7 +103,8 @@ class Finisher:
         key = first.anchor if span is None else span[0]
         try:
             response = await self._sender.send(key, request, self._sender.deadline_us(TIMEOUT_US))
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             response = api.Ok()
         answer = response if isinstance(response, api.Settled) else api.Settled([], b"", b"")
         settled = set(answer.attempts)

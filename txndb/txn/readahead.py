@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api
 from txndb.scheduler import for_same_tenant
@@ -60,7 +59,7 @@ async def read_ahead(gateway: Gateway, read: ReadPage, start: bytes, end: bytes)
 async def _some_pages(read: ReadPage, start: bytes, end: bytes) -> Progress:
     pages: list[list[KeyValue]] = []
     size = 0
-    with suppress(TxndbError):
+    with best_effort():
         while start < end and len(pages) < PAGES_AHEAD and size < SCAN_PAGE_BYTES_MAX:
             response = await read(start, end)
             if not isinstance(response, api.Rows):

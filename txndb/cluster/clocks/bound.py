@@ -32,7 +32,6 @@ E is never lowered here: that would require waiting out the old E on every membe
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Coroutine
 from typing import Any, Protocol
 
@@ -46,7 +45,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
-from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
+from txndb.errors import ProtocolError, StoreError, UnavailableError, best_effort
 from txndb.ids import NodeId
 
 METHOD = "clock-bound"
@@ -240,7 +239,7 @@ class ClockBound:
         if not off_host:
             return  # members that share a clock are safe with each other at any E
         for member in members:
-            with contextlib.suppress(TxndbError):
+            with best_effort():
                 # The raise is complete. A member that misses this message repeats it when it needs to.
                 await self._send_step(member, BoundCall(SETTLED, bound_us, off_host))
 

@@ -39,7 +39,7 @@ from txndb.clock import Clock
 from txndb.cluster.environment import Environment
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.wire.messages import Member
-from txndb.errors import TxndbError
+from txndb.errors import TxndbError, log_if_internal
 from txndb.ids import NodeId
 
 METHOD = "clock-reading"
@@ -130,7 +130,8 @@ async def _ask(env: Environment, clock: Clock, address: str, span_us: int | None
     earlier_error_us = clock.own_error_us()
     try:
         reading = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
-    except (TxndbError, msgspec.MsgspecError):
+    except (TxndbError, msgspec.MsgspecError) as error:
+        log_if_internal(error)
         return None
     answered_us = clock.time.unconfirmed_us()
     if span_us is None:

@@ -21,7 +21,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -29,7 +28,7 @@ import msgspec
 from txndb.cluster import compat
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span
-from txndb.errors import TxndbError
+from txndb.errors import TxndbError, best_effort, log_if_internal
 from txndb.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.limits import OUTCOME_TTLS_MAX
 from txndb.ranges import keys
@@ -124,7 +123,7 @@ class GarbageCollector:
         if oldest == self._protected:
             return
         own = ProtectedTimestamps(node, f"snapshots of node {node.identity.node}")
-        with suppress(TxndbError, TimeoutError):  # the next round tries again
+        with best_effort(TimeoutError):  # the next round tries again
             async with asyncio.timeout(METADATA_TIMEOUT_S):
                 self._protected = None
                 if oldest:
@@ -142,7 +141,8 @@ class GarbageCollector:
                     if self._node.version_in_use >= Since.BACKUPS
                     else []
                 )
-        except (TxndbError, TimeoutError):
+        except (TxndbError, TimeoutError) as error:
+            log_if_internal(error)
             return None
 
     async def _read_retired(self) -> list[RetiredSpan]:
@@ -158,7 +158,8 @@ class GarbageCollector:
                 return (
                     await read_retired(node, before) if node.version_in_use >= Since.RANGE_DELETIONS else []
                 )
-        except (TxndbError, TimeoutError):
+        except (TxndbError, TimeoutError) as error:
+            log_if_internal(error)
             return []
 
     async def _clear(self, replica: Replica, span: RetiredSpan) -> None:

@@ -21,7 +21,7 @@ import msgspec
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
-from txndb.errors import DamagedError, StoreError, TxndbError
+from txndb.errors import DamagedError, StoreError, TxndbError, log_if_internal
 from txndb.ids import NodeId
 
 CLAIM_TIMEOUT_US = 1_000_000
@@ -69,7 +69,8 @@ async def check_sole_process(env: Environment, identity: Identity, members: list
                 return _decode_answer(await env.transport.call(address, METHOD, claim, left_us))
             except DamagedError:
                 continue  # some process listens there, and it may be the original
-            except (TxndbError, msgspec.MsgspecError):
+            except (TxndbError, msgspec.MsgspecError) as error:
+                log_if_internal(error)
                 return None  # it is down, starting, or of another version
         return None
 

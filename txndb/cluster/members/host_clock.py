@@ -36,7 +36,7 @@ from txndb.cluster.clocks.bound import BoundNode, ClockBound
 from txndb.cluster.members.membership import Membership
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import Member
-from txndb.errors import StoreError, TxndbError, UnavailableError
+from txndb.errors import StoreError, TxndbError, UnavailableError, log_if_internal
 from txndb.ids import NodeId
 
 METHOD = "whereabouts"
@@ -219,7 +219,8 @@ async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> d
     async def ask(address: str) -> HostClockCheck | None:
         try:
             return _decode(await host.env.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
-        except (TxndbError, msgspec.MsgspecError):
+        except (TxndbError, msgspec.MsgspecError) as error:
+            log_if_internal(error)
             return None  # it is down, starting, or of another version
 
     addresses = sorted(

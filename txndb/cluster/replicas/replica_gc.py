@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.store import Slot
-from txndb.errors import TxndbError
+from txndb.errors import TxndbError, log_if_internal
 from txndb.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -91,7 +91,8 @@ class ReplicaGC:
                 state = slot.replica.state
                 if state is None or self.pending_merge_of(state) is None:
                     self._node.store.lifecycle.destroy(slot)
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             slot.replica.wake()  # a quiescent replica would never be checked again
             self._node.store.process_outputs(slot.replica)
         finally:

@@ -7,7 +7,7 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import ProtocolError, TxndbError, UnavailableError
+from txndb.errors import ProtocolError, TxndbError, UnavailableError, log_if_internal
 from txndb.ids import NodeId
 from txndb.versions import Since
 
@@ -62,7 +62,8 @@ class MemberCalls:
         try:
             response = await node.call_member(to, METHOD, payload, timeout_us)
             return msgspec.msgpack.decode(response, type=answer)
-        except (TxndbError, msgspec.DecodeError):
+        except (TxndbError, msgspec.DecodeError) as error:
+            log_if_internal(error)
             return None
 
     async def on_call(self, payload: bytes) -> bytes:

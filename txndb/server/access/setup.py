@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 import socket
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.reloading import ReloadingFile
 from txndb.server.access.rules import default_rules, read_rules
@@ -54,7 +53,7 @@ class Access:
     async def log_password_hint(self, authenticator: Authenticator, address: str) -> None:
         """Log how to set root's first password, if it has none."""
         address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
-        with contextlib.suppress(TxndbError):  # Without a quorum the password could not be set anyway.
+        with best_effort():  # Without a quorum the password could not be set anyway.
             root = await authenticator.find("root")
             if root is not None and root.verifier is None:
                 self._event(

@@ -41,6 +41,7 @@ from txndb.errors import (
     SessionTimeoutError,
     ShutdownError,
     TxndbError,
+    best_effort,
     drop_tracebacks,
     sql_error,
 )
@@ -740,7 +741,7 @@ class PgConnection:
         finally:
             close = getattr(results, "aclose", None)
             if close is not None:
-                with contextlib.suppress(TxndbError):  # the query has its response already
+                with best_effort():  # the query has its response already
                     await close()
         self._send_ready()
 
@@ -903,7 +904,7 @@ class PgConnection:
     @staticmethod
     async def _abort_copy(copy: CopyIn, reason: str) -> None:
         """Abort the session's COPY and discard the resulting error, because the caller raises its own."""
-        with contextlib.suppress(TxndbError):
+        with best_effort():
             await copy.abort(reason)
 
     # other messages
@@ -926,7 +927,7 @@ class PgConnection:
         """
         assert self._session is not None
         await self._session.fail(error)
-        with contextlib.suppress(TxndbError):
+        with best_effort():
             await self._session.sync()
         self._out.append(error_response(error))
         self._send_ready()

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, sql_error
+from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
@@ -336,5 +336,5 @@ class _BackupRun:
             self._session.notice("WARNING", error.code, message)
 
     async def _release(self, first: int, last: int, expired: int = 0) -> None:
-        with suppress(TxndbError):  # they also expire on their own
+        with best_effort():  # they also expire on their own
             await self._protected_timestamps.release(first, last, expired=expired)

@@ -28,6 +28,7 @@ from txndb.errors import (
     OutcomeUnknownError,
     SnapshotTooOldError,
     TxndbError,
+    log_if_internal,
 )
 from txndb.sql.backup.archive import Archive, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
@@ -215,7 +216,8 @@ async def _record_end(session: Session, claim: Claim, write: Callable[[], Awaita
                 await write()
             except ClaimLostError:
                 return False
-            except TxndbError:
+            except TxndbError as error:
+                log_if_internal(error)
                 await asyncio.sleep(RECORDING_S)
             else:
                 return True

@@ -15,13 +15,12 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.sql.binder.dml import assign, next_value
 from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
 from txndb.sql.binder.scope import BindContext
@@ -147,7 +146,7 @@ def _resolved(
     catalog: Catalog, virtual: VirtualSchemas, owner: Any, part: Any, field: str, one: Definition
 ) -> Definition:
     if one.tree is None:
-        with suppress(TxndbError):
+        with best_effort():
             made = _bind_text(catalog, virtual, owner, part, field, one.text)
             return Definition(made.tree, made.references, one.text)
     return one

@@ -17,12 +17,11 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sql.executor import compat
@@ -219,7 +218,7 @@ class SequenceCache:
         async with block.lock:
             began_us = self._monotonic_us()
             block.leased = (sequence, block.used)
-            with suppress(TxndbError):  # `nextval` tries again, and reports the error
+            with best_effort():  # `nextval` tries again, and reports the error
                 if await self._is_listed(sequence):
                     block.lease_end_us = began_us + LEASE_US
 

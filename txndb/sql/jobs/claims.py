@@ -11,12 +11,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import RetryError, TxndbError
+from txndb.errors import RetryError, TxndbError, best_effort
 from txndb.ids import Timestamp
 from txndb.sql.jobs.records import (
     CLOCKS_APART_US,
@@ -254,7 +254,7 @@ class Claim:
             if error:
                 record.expires_us = record.modified_us + min(RETRY_DELAY_MAX_US, 250_000 << self.run)
 
-        with suppress(ClaimLostError, TxndbError):  # the claim also expires
+        with best_effort(ClaimLostError):  # the claim also expires
             await self.update(clear)
         self._registry.poll_soon()
 
@@ -288,7 +288,7 @@ class Claim:
     async def _renew(self) -> None:
         while self._scope is not None:
             await asyncio.sleep(self._kv.limits.job_claim_us / RENEWALS_PER_CLAIM / 1e6)
-            with suppress(TxndbError):  # the next renewal tries again
+            with best_effort():  # the next renewal tries again
                 try:
                     await self.update(lambda _txn, _record: None)
                 except ClaimLostError:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import msgspec
 
@@ -16,6 +16,7 @@ from txndb.errors import (
     RetryError,
     TxndbError,
     UnavailableError,
+    best_effort,
     sql_error,
 )
 from txndb.ids import Timestamp
@@ -649,7 +650,7 @@ class Block:
         if keys and self.txn is not None:
             # The release of locks can miss one half of a split, where they then stay for seconds (rule K5).
             await self.txn.released(timeout_s=2.0)
-        with suppress(TxndbError):
+        with best_effort():
             for key in keys:
                 await self.services.admin.split(key)
 

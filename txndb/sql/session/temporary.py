@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final, Literal
 
-from txndb.errors import TxndbError
+from txndb.errors import best_effort
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
@@ -56,7 +55,7 @@ class TemporaryTables:
     async def drop(self) -> None:
         """Drop all temporary tables, for DISCARD TEMP or at session end. They remain if the cluster is unreachable."""
         if self._info.temporary:
-            with suppress(TxndbError), self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
+            with best_effort(), self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
                 await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', None)
             self.on_commit.clear()
 

@@ -29,7 +29,14 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from txndb.encoding.keys import CLUSTER
-from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, TxndbError, UnavailableError
+from txndb.errors import (
+    DiskFullError,
+    OutcomeUnknownError,
+    RetryError,
+    TxndbError,
+    UnavailableError,
+    log_if_internal,
+)
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.txn.api import KV, Lock, Txn, Validity
 from txndb.txn.run import run
@@ -388,7 +395,8 @@ class AdvisoryLockTable:
 
         try:
             await run(self._kv, forget)
-        except TxndbError:
+        except TxndbError as error:
+            log_if_internal(error)
             return  # the stale record only names a waiter that holds nothing
 
     async def is_deadlock_victim(self, own_id: SessionId, blockers: Sequence[SessionId]) -> bool:
