@@ -109,11 +109,15 @@ def parse_url(text: str, dialect: UrlDialect) -> Url:
 def _with_escaped_login(rest: str, dialect: UrlDialect) -> str:
     """Percent-encode the question marks in a URL's login, where libpq allows them.
 
-    In `host:7432?user=me@example.com`, the driver sees no login before the "@", although libpq does.
+    In `host:7432?user=me@example.com`, the driver sees no login before the "@". The other dialect does, as libpq
+    would, unless the host would then contain a second "@".
     """
     login, at, location = rest.partition("@")
     hosts, _, query = login.partition("?")
-    is_parameter = dialect is UrlDialect.DRIVER and "=" in query and _PORTS.fullmatch(hosts)
+    if dialect is UrlDialect.DRIVER:
+        is_parameter = "=" in query and bool(_PORTS.fullmatch(hosts))
+    else:
+        is_parameter = "@" in location.partition("?")[0]
     if not at or "/" in login or is_parameter:
         return rest
     return f"{login.replace('?', '%3F')}@{location}"

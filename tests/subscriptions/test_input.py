@@ -32,6 +32,12 @@ def test_connection_string_is_parsed_as_in_libpq(text):
     assert conninfo_to_dict(conninfo.without_secrets) | conninfo.secrets == conninfo.values
 
 
+def test_url_without_a_path_can_have_several_at_signs_in_its_parameters():
+    url = "postgresql://host:5?user=me@example.com&password=a@b"
+    assert (parse_target(url).user, parse_target(url).password) == ("me@example.com", "a@b")
+    assert Conninfo(url).values == {"host": "host", "port": "5", "user": "me@example.com", "password": "a@b"}
+
+
 def test_plus_in_a_parameter_is_a_space_only_for_the_driver():
     url = "postgresql://me:a+b@host/db"
     assert parse_target(url).password == Conninfo(url).secrets["password"] == "a+b"

@@ -27,7 +27,8 @@ def compare_databases(
     """Raise `MigrationError` if the schemas or the rows of `tables` differ, except as the user has `accepted`."""
     differences = list(schema_differences(source, target))
     _refuse_unless_accepted(differences, accepted)
-    source_columns, target_columns = columns_by_table(source), columns_by_table(target)
+    source_columns = columns_by_table(source)
+    target_columns = columns_by_table(target)
     keys = source.rows_by_table(_KEY_COLUMNS)
     in_search_columns: list[Difference] = []
     row_count = 0

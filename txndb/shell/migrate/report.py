@@ -55,7 +55,8 @@ class Report(NamedTuple):
 
 def check(migration: Migration) -> Report:
     """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail."""
-    source, target = migration.source, migration.target
+    source = migration.source
+    target = migration.target
     check_servers(source, target)
     if existing := target.tables():
         raise MigrationError(

@@ -57,8 +57,10 @@ def columns_by_table(database: Database) -> dict[str, dict[str, Column]]:
 
 def schema_differences(source: Database, target: Database) -> Iterator[Difference]:
     """Tables that only the source has are no difference here, because the report has listed them as left out."""
-    source_tables, target_tables = columns_by_table(source), columns_by_table(target)
-    source_places, target_places = _places(source), _places(target)
+    source_tables = columns_by_table(source)
+    target_tables = columns_by_table(target)
+    source_places = _places(source)
+    target_places = _places(target)
     for table, target_columns in target_tables.items():
         if table not in source_tables:
             yield Difference(table, "", f"{table} exists only on the target")
@@ -67,7 +69,8 @@ def schema_differences(source: Database, target: Database) -> Iterator[Differenc
         if old != new:
             yield Difference(table, "", f"{table} is {old} on the source, but {new} on the target")
         yield from _column_differences(table, source_tables[table], target_columns)
-    source_labels, target_labels = _enum_labels(source), _enum_labels(target)
+    source_labels = _enum_labels(source)
+    target_labels = _enum_labels(target)
     for name in sorted(source_labels.keys() & target_labels.keys()):
         if source_labels[name] != target_labels[name]:
             yield Difference(name, "", f"the enum {name} has other labels on the target")

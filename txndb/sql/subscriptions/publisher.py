@@ -137,7 +137,8 @@ class Publisher:
         table = quote_name(schema, name)
         oid = f"{quote_literal(table)}::regclass"
         (kind,) = await self._row(f"SELECT relkind FROM pg_class WHERE oid = {oid}", 1)
-        column_test, row_test = "true", "true"
+        column_test = "true"
+        row_test = "true"
         if self._version_number >= ROW_FILTERS_SINCE:
             column_test, row_test = await self._restrictions(schema, name)
         rows = await self._rows(
