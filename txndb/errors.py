@@ -233,7 +233,7 @@ def log_if_internal(error: BaseException) -> None:
 @contextmanager
 def best_effort(*others: type[Exception]) -> Iterator[None]:
     """Suppress `others` and all errors of txndb in a step that must not fail its caller, but log an `InternalError`."""
-    suppressed = (TxndbError, *others)
+    suppressed: tuple[type[Exception], ...] = (TxndbError, *others)
     try:
         yield
     except suppressed as error:
