@@ -182,9 +182,8 @@ class Triggers:
 
     def end(self) -> None:
         """Queue the AFTER STATEMENT triggers. Their calls that are still in the queue will be skipped."""
-        if (
-            self._capture() is None
-        ):  # A subscription's TRUNCATE has called `begin` with an earlier catalog's context.
+        # A subscription's TRUNCATE calls `begin` and `end` in different contexts.
+        if self._capture() is None:
             self._captures[self._table.id, self._event] = TransitionCapture()
         for firing in self._of_statement("AFTER"):
             assert firing.capture is not None
