@@ -134,6 +134,36 @@ def test_deferred_checks_between_deferred_triggers_share_one_scan(scanned_key_co
     assert scanned_key_counts == [PARENTS, PARENTS]
 
 
+def test_failing_deferred_check_among_deferred_triggers_needs_few_scans(scanned_key_counts):
+    async def scenario():
+        session = await family("INITIALLY DEFERRED", "INITIALLY DEFERRED")
+        return await outcome(
+            session,
+            f"""CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+            CREATE CONSTRAINT TRIGGER late AFTER DELETE ON parent INITIALLY DEFERRED
+                FOR EACH ROW EXECUTE FUNCTION nothing();
+            DELETE FROM child WHERE author < {PARENTS}; UPDATE child SET editor = NULL; DELETE FROM parent""",
+        )
+
+    assert run_async(scenario()).error == "23503"
+    assert len(scanned_key_counts) <= 3
+
+
+def test_unrelated_ddl_in_a_trigger_does_not_make_a_cascade_scan_again(scanned_key_counts):
+    async def scenario():
+        session = await family("ON DELETE CASCADE", "ON DELETE CASCADE")
+        return await outcome(
+            session,
+            """CREATE TABLE scratch (n int);
+            CREATE FUNCTION clear() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN TRUNCATE scratch; RETURN NULL; END $$;
+            CREATE TRIGGER clear AFTER DELETE ON parent FOR EACH ROW EXECUTE FUNCTION clear();
+            DELETE FROM parent WHERE id <= 20; SELECT count(*) FROM child WHERE least(author, editor) <= 20""",
+        )
+
+    assert run_async(scenario()).rows == [["0"]]
+    assert scanned_key_counts == [20, 20]
+
+
 COLLATED_PARENT = """CREATE TABLE town (name text); CREATE UNIQUE INDEX ON town (name COLLATE "sv-x-icu")"""
 COLLATED_CHILD = "CREATE TABLE stop (town text REFERENCES town (name))"
 

@@ -52,7 +52,6 @@ class ChildCache:
         self._upcoming = upcoming
         self._lock = lock
         self._x = x
-        self._stamp = x.catalog.stamp
         self._account = x.holding()
         self._cached = range(0)
         """The positions of the cached keys."""
@@ -65,6 +64,10 @@ class ChildCache:
         self._cached = range(0)
         self._candidates = {}
         self._account.clear()
+
+    def serves(self, search: ChildSearch) -> bool:
+        """Return whether a search that was compiled later, perhaps after DDL, covers the same tables."""
+        return search is self._search or search.descriptors == self._search.descriptors
 
     def _has(self, key: bytes) -> bool:
         return self._upcoming.positions.get(key, -1) in self._cached
@@ -107,7 +110,7 @@ class ChildCache:
         table = self._search.tables.get(codec.table.id)
         if table is None or not new or not self._cached:
             return
-        if self._x.catalog.stamp is not self._stamp:  # A trigger may have altered the table.
+        if self._x.catalog.descriptors.get(codec.table.id) != table.codec.table:  # A trigger has altered it.
             self.clear()
             return
         added_count = 0

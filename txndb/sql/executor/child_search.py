@@ -18,7 +18,7 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Codegen, Row
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.foreign_keys import Reference, RemovedKeys, reference_of
 from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.scan_spec import make_program
@@ -52,6 +52,7 @@ class ChildSearch:
             for table, desc in _stored_copies(catalog, root, reference.desc)
         }
         """The search in each table that stores rows, by its id."""
+        self.descriptors = [root, *(table.codec.table for table in self.tables.values())]
 
     async def find(
         self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool = False
@@ -147,6 +148,7 @@ class TableSearch:
         ):
             if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
                 yield await self._locked(rows, x, lock)
+        await x.yield_to_loop(PAUSE_ROWS)  # A filter may have passed over many rows without a pause.
 
     def _program(self, removed: RemovedKeys, x: ExecContext) -> bytes:
         """Return a filter program for a full scan of the table, or b"" if none can be made.

@@ -17,9 +17,9 @@ To save requests and scans, the queue is read in windows, and each window is cut
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
-from itertools import chain, groupby, islice
+from itertools import groupby, islice
 from typing import Final, cast
 
 from txndb.errors import SqlError
@@ -58,25 +58,18 @@ class _QueueRun:
     def __init__(self, queue: Spool[QueueEntry], x: ExecContext) -> None:
         self._queue = queue
         self._x = x
-        self._position = 0
-        """The position in the queue of the current window."""
         self._steps = TableSteps(x)
         self._postponed = Spool(PendingCheck.size_bytes)
 
-    def __iter__(self) -> Iterator[int]:
-        """Yield the ids of the tables that a trigger must not alter, because the statement still uses them."""
-        if (triggers := self._x.work.triggers) is not None:
-            yield from (table_id for table_id, _ in triggers.captures)
-        yield from {entry.table.id: None for entry in chain.from_iterable(self._queue.pages(self._position))}
-
     async def run(self) -> None:
         x = self._x
-        while window := self._queue.window(self._position, WINDOW_BYTES):
+        position = 0
+        while window := self._queue.window(position, WINDOW_BYTES):
             if any(map(self._may_write, window)):
-                await routines_of(x.env).entered(x, partial(self._run_segments, window), self)
+                await routines_of(x.env).entered(x, partial(self._run_segments, window))
             else:
                 await self._run_checks(cast(list[RowChanges], window))
-            self._position += len(window)
+            position += len(window)
         if self._postponed:
             await run_pending(self._postponed, x)
 
@@ -125,8 +118,9 @@ class _QueueRun:
     async def _run_as_sets(self, entries: list[RowChanges]) -> None:
         """Run each step for all rows together. Their order must not be observable."""
         x = self._x
-        for key, removed in (await locked_keys(entries, self._steps, x)).items():
-            await key.apply(removed, [], x)
+        for _, alike in groupby(entries, key=_switched_off):
+            for key, removed in (await locked_keys(list(alike), self._steps, x)).items():
+                await key.apply(removed, [], x)
         async for changes in in_sets(entries, x):
             checks = self._steps.row_checks(changes.table)
             for index in (*checks.exclusions, *checks.deferrable):
@@ -142,17 +136,17 @@ class _QueueRun:
                     await fire_queued(entry, x)
                     await x.yield_to_loop(ROW_WORK)
                     continue
-                table, old, new, below = entry
+                table, old, new, is_replica, below = entry
                 for at in range(len(old or new)):
                     await self._run_row(
-                        RowChanges(table, old[at : at + 1], new[at : at + 1], below), lookahead
+                        RowChanges(table, old[at : at + 1], new[at : at + 1], is_replica, below), lookahead
                     )
                     await x.yield_to_loop(ROW_WORK)
 
     async def _run_row(self, change: RowChanges, lookahead: Lookahead) -> None:
         """Run the steps of one row."""
         x = self._x
-        if not change.new:
+        if not change.new or change.table.strategy:  # A partition checks a row that moves into it.
             await self._run_actions(change, lookahead)
             return
         checks = self._steps.row_checks(change.table)
@@ -161,6 +155,7 @@ class _QueueRun:
                 await checks.check_index(index, change, x, self._postponed)
         if change.old:
             await self._run_actions(change, lookahead)
+            checks = self._steps.row_checks(change.table)  # A trigger of an action may have run DDL.
         await checks.check_foreign_keys(change, x, self._postponed)
         for index in checks.deferrable:
             if index.id not in lookahead.checked_index_ids:
@@ -179,7 +174,7 @@ class _QueueRun:
             if (removed := removed_by_source.get(key.source)) is None:
                 removed = removed_by_source[key.source] = key.removed_keys(change)
             if removed:
-                if (cache := lookahead.caches.get(key.action)) is None:
+                if (cache := lookahead.cache_for(key)) is None:
                     await lock_removed_keys(removed, x)
                 await key.apply(removed, change.new, x, cache)
 
@@ -189,3 +184,8 @@ def _is_one_row(entries: Sequence[QueueEntry]) -> bool:
         return False
     (entry,) = entries
     return isinstance(entry, RowChanges) and len(entry.old or entry.new) == 1
+
+
+def _switched_off(changes: RowChanges) -> object:
+    """Return a value that is equal for changes to which the same foreign keys do not apply."""
+    return changes.is_replica, changes.table.disabled_key_ids

@@ -35,6 +35,8 @@ class RowChanges(NamedTuple):
     table: TableDesc
     old: list[tuple[Datum, ...]]
     new: list[tuple[Datum, ...]]
+    is_replica: bool
+    """Whether `session_replication_role` switched the foreign keys off when the rows were written."""
     below: int = 0
     """For a row that moves out of its partition: the id of the ancestor at which the foreign keys to ancestors stop.
 

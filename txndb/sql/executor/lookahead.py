@@ -22,10 +22,15 @@ from txndb.sql.executor.table_steps import IncomingKey, KeySource, TableSteps
 class Lookahead(NamedTuple):
     """What is known about the steps of some changes."""
 
-    caches: dict[ReferentialAction, ChildCache]
-    """The children for each action. The existence keys of the removed keys are locked."""
+    caches: dict[tuple[int, KeySource], ChildCache]
+    """The children for each action, by its foreign key's id and its source. The removed keys are locked."""
     checked_index_ids: set[int]
     """The unique and EXCLUDE constraints that all rows have passed. A later write gets a check of its own."""
+
+    def cache_for(self, key: IncomingKey) -> ChildCache | None:
+        """Return an action's cache, unless it has none or a trigger has altered the tables of its children."""
+        cache = self.caches.get((key.id, key.source)) if key.is_enabled else None
+        return cache if cache is not None and cache.serves(key.action.search) else None
 
 
 NO_LOOKAHEAD: Final = Lookahead({}, set())
@@ -37,12 +42,12 @@ async def looking_ahead(
 ) -> AsyncIterator[Lookahead]:
     """Prepare the steps of these changes, and keep the result up to date inside the `with` block."""
     checked_index_ids = await _check_ahead(entries, steps, x)
-    caches: dict[ReferentialAction, ChildCache] = {}
+    caches: dict[tuple[int, KeySource], ChildCache] = {}
     upcoming: dict[KeySource, UpcomingKeys] = {}
     for key, removed in (await locked_keys(entries, steps, x)).items():
         if key.source not in upcoming:
             upcoming[key.source] = UpcomingKeys(removed)
-        caches[key.action] = key.action.new_cache(upcoming[key.source], x)
+        caches[key.id, key.source] = key.action.new_cache(upcoming[key.source], x)
     watchers = routines_of(x.env).watchers if caches else []
     watchers += caches.values()
     try:
@@ -69,7 +74,10 @@ async def _check_ahead(entries: Sequence[RowChanges], steps: TableSteps, x: Exec
 async def locked_keys(
     entries: Sequence[RowChanges], steps: TableSteps, x: ExecContext
 ) -> dict[IncomingKey, RemovedKeys]:
-    """Lock the referenced keys that these changes removed. Return them in their order, for each enabled action."""
+    """Lock the referenced keys that these changes removed. Return them in their order, for each enabled action.
+
+    An action that is enabled for only some of the changes gets the keys of all.
+    """
     by_source: dict[KeySource, RemovedKeys] = {}
     by_action: dict[ReferentialAction, IncomingKey] = {}
     for changes in entries:
@@ -87,12 +95,12 @@ async def locked_keys(
 
 async def in_sets(entries: Sequence[RowChanges], x: ExecContext) -> AsyncIterator[RowChanges]:
     """Regroup the inserted and the updated rows by table, into sets that can be checked without a pause."""
-    sets: dict[tuple[int, bool], RowChanges] = {}
-    for table, old, new, _ in entries:
+    sets: dict[tuple[int, bool, bool], RowChanges] = {}
+    for table, old, new, is_replica, _ in entries:
         if new and not table.strategy:
-            identity = (table.id, bool(old))
+            identity = (table.id, bool(old), is_replica)
             if identity not in sets:
-                sets[identity] = RowChanges(table, [], [])
+                sets[identity] = RowChanges(table, [], [], is_replica)
             sets[identity].old.extend(old)
             sets[identity].new.extend(new)
             if len(sets[identity].new) >= pending_checks.CHECKED_ROWS_MAX:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from functools import partial
 from itertools import chain, groupby
 from typing import Final
@@ -10,7 +10,7 @@ from typing import Final
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.executor.codegen import Row
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.exclusion import Exclusion
@@ -72,9 +72,8 @@ async def run_pending(
     while window := checks.window(position, WINDOW_BYTES):
         position += len(window)
         due = [check for check in window if constraints is None or check.constraint_id in constraints]
-        # A check that passes ahead of its turn need not run again, because a trigger's writes get checks of their own.
-        if len(due) > 1 and await passes(_run_checks([check for check in due if check.firing is None], x)):
-            due = [check for check in due if check.firing is not None]
+        if any(check.firing is not None for check in due):
+            due = await _without_passed(due, x)
         for are_triggers, run in groupby(due, key=lambda check: check.firing is not None):
             if are_triggers:
                 firings = [check.firing for check in run if check.firing is not None]
@@ -95,49 +94,95 @@ async def passes(check: Awaitable[None]) -> bool:
     return True
 
 
-async def _run_checks(checks: list[PendingCheck], x: ExecContext) -> None:
+async def _without_passed(due: list[PendingCheck], x: ExecContext) -> list[PendingCheck]:
+    """Try the checks together, ahead of the triggers between them. Return the triggers and the checks that may fail.
+
+    A check that has passed need not run again, because a trigger's writes get checks of their own.
+    """
+    doubtful: set[int] = set()
+    for constraint, checks in _by_constraint(due, x):
+        failing = await constraint.with_referenced_keys(checks, x)
+        if not await passes(constraint.check_rows(checks, x)):
+            failing += [check for check in checks if check.rows]
+        doubtful.update(map(id, failing))
+    return [check for check in due if check.firing is not None or id(check) in doubtful]
+
+
+async def _run_checks(due: list[PendingCheck], x: ExecContext) -> None:
     """Run checks, with those of each constraint together."""
-    by_constraint: dict[tuple[int, int], list[PendingCheck]] = {}
-    for check in checks:
-        by_constraint.setdefault((check.table_id, check.constraint_id), []).append(check)
-    for (table_id, constraint_id), own_checks in by_constraint.items():
-        table = x.catalog.by_id(table_id)
-        if not isinstance(table, TableDesc):
-            continue
-        codec = table_codec(x.catalog, table)
-        index = next((index for index in codec.secondary if index.id == constraint_id), None)
+    for constraint, checks in _by_constraint(due, x):
+        await constraint.check_rows(checks, x)
+        await constraint.check_unreferenced(checks, x)
+
+
+def _by_constraint(
+    due: list[PendingCheck], x: ExecContext
+) -> Iterator[tuple[_Constraint, list[PendingCheck]]]:
+    groups: dict[tuple[int, int], list[PendingCheck]] = {}
+    for check in due:
+        if check.firing is None:
+            groups.setdefault((check.table_id, check.constraint_id), []).append(check)
+    for (table_id, constraint_id), checks in groups.items():
+        if isinstance(table := x.catalog.by_id(table_id), TableDesc):
+            yield _Constraint(x.catalog, table, constraint_id), checks
+
+
+class _Constraint:
+    """The constraint of some pending checks: an index, a foreign key, or neither if it has been dropped."""
+
+    def __init__(self, catalog: Catalog, table: TableDesc, constraint_id: int) -> None:
+        self._codec = table_codec(catalog, table)
+        self._index = next((index for index in self._codec.secondary if index.id == constraint_id), None)
         desc = next((desc for desc in table.foreign_keys if desc.id == constraint_id), None)
-        reference = None if desc is None else reference_of(x.catalog, table, desc)
-        row_keys = list(dict.fromkeys(chain.from_iterable(check.rows for check in own_checks)))
+        self._reference = None if desc is None else reference_of(catalog, table, desc)
+
+    async def check_rows(self, checks: list[PendingCheck], x: ExecContext) -> None:
+        """Check the current versions of the rows that these checks name."""
+        codec = self._codec
+        row_keys = list(dict.fromkeys(chain.from_iterable(check.rows for check in checks)))
         for first in range(0, len(row_keys), CHECKED_ROWS_MAX):
             values = await txn_of(x).get(row_keys[first : first + CHECKED_ROWS_MAX], Lock.SHARED)
             rows = [codec.decode(value) for value in values if value is not None]
-            if index is not None:
+            if self._index is not None:
                 rows = await read_index_values(codec, txn_of(x), rows, Lock.SHARED)
-                await check_unique(codec, index, rows, x)
-            elif reference is not None:
-                await check_children((reference,), [], rows, x)
+                await check_unique(codec, self._index, rows, x)
+            elif self._reference is not None:
+                await check_children((self._reference,), [], rows, x)
             await x.yield_to_loop(REQUEST_ROWS + len(values))
-        if reference is not None:
-            await _check_unreferenced(reference, own_checks, x)
+
+    async def check_unreferenced(self, checks: list[PendingCheck], x: ExecContext) -> None:
+        """Raise 23503 if a row refers to a key that is missing, among the keys that these checks name."""
+        reference = self._reference
+        if reference is None or not (removed := await _named_keys(reference, checks, x)):
+            return
+        action = action_of(x.catalog, reference, on_update=False)
+        if (key := await action.referenced_key(removed, x, may_be_replaced=True)) is None:
+            return
+        for orphan in chain.from_iterable(check.orphans for check in checks):
+            if reference.keys_of([orphan]) == [key]:
+                raise reference.missing(orphan, x.env)
+        raise reference.still_referenced(removed[key], x.env)
+
+    async def with_referenced_keys(self, checks: list[PendingCheck], x: ExecContext) -> list[PendingCheck]:
+        """Return the checks for which `check_unreferenced` would fail now."""
+        reference = self._reference
+        if reference is None:
+            return []
+        action = action_of(x.catalog, reference, on_update=False)
+        if not (keys := await action.referenced_keys(await _named_keys(reference, checks, x), x)):
+            return []
+        return [check for check in checks if not keys.isdisjoint(await _named_keys(reference, [check], x))]
 
 
-async def _check_unreferenced(reference: Reference, checks: list[PendingCheck], x: ExecContext) -> None:
-    """Raise 23503 if a row refers to a key that is missing, among the keys that these checks name."""
+async def _named_keys(reference: Reference, checks: list[PendingCheck], x: ExecContext) -> RemovedKeys:
+    """Return the keys of the parent table that may be missing, according to these checks."""
     removed: RemovedKeys = {}
-    orphans: dict[bytes, Row] = {}
     for check in checks:
         async for piece in in_turns(len(check.gone)):
             removed.update(reference.removed_keys(list(check.gone[piece.start : piece.stop]), []))
-        if check.orphans:
-            orphans.update(zip(reference.keys_of(list(check.orphans)), check.orphans, strict=True))
+        if orphans := list(check.orphans):
+            removed.update(
+                zip(reference.keys_of(orphans), map(reference.parent_row_for, orphans), strict=True)
+            )
         await x.yield_to_loop(1 + len(check.gone))
-    removed.update((key, reference.parent_row_for(row)) for key, row in orphans.items())
-    if not removed:
-        return
-    action = action_of(x.catalog, reference, on_update=False)
-    key = await action.referenced_key(removed, x, may_be_replaced=True)
-    if key in orphans:
-        raise reference.missing(orphans[key], x.env)
-    if key is not None:
-        raise reference.still_referenced(removed[key], x.env)
+    return removed

@@ -119,6 +119,15 @@ class ReferentialAction:
             return next(table.with_parent_keys(rows[:1]))[0]
         return None
 
+    async def referenced_keys(self, removed: RemovedKeys, x: ExecContext) -> set[bytes]:
+        """Return all the removed keys that a child still refers to, and that no other parent row has by now."""
+        keys: set[bytes] = set()
+        if missing := await self._still_missing(removed, x):
+            async for table, rows in self.search.find(missing, x, Lock.SHARED):
+                keys.update(key for key, _ in table.with_parent_keys(rows))
+                await x.yield_to_loop(len(rows))
+        return keys
+
     async def _still_missing(self, removed: RemovedKeys, x: ExecContext) -> RemovedKeys:
         keys = list(removed)
         missing: RemovedKeys = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
@@ -40,7 +40,7 @@ class RoutineRuntime(RoutineCalls, Protocol):
         self,
         x: ExecContext,
         work: Callable[[], Coroutine[Any, Any, T]],
-        relations: Iterable[int] | None = (),
+        relations: Collection[int] | None = (),
     ) -> T: ...
     def fire(self, firing: TriggerEvent) -> Record | None: ...
     def holds(self, firing: TriggerEvent) -> bool: ...

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from txndb.errors import SqlError
 from txndb.sql.binder.fk_relations import tested_columns
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.deferred import PendingCheck
@@ -31,7 +31,6 @@ class RowChecks:
     """
 
     def __init__(self, table: TableDesc, x: ExecContext) -> None:
-        self.table = table
         self._codec = codec = table_codec(x.catalog, table)
         self.exclusions: list[IndexCodec] = []
         """The EXCLUDE constraints that are not deferrable. PostgreSQL checks them first."""
@@ -42,12 +41,8 @@ class RowChecks:
                 self.deferrable.append(index)
             elif index.index.operators:
                 self.exclusions.append(index)
-        self._foreign_keys = [
-            desc
-            for desc in table.foreign_keys
-            if desc.id not in table.disabled_key_ids and not x.env.is_replica
-        ]
-        self._foreign_keys.sort(key=lambda desc: desc.id)
+        enabled = (desc for desc in table.foreign_keys if desc.id not in table.disabled_key_ids)
+        self._foreign_keys = sorted(enabled, key=lambda desc: desc.id)
 
     async def check_index(
         self,
@@ -67,17 +62,18 @@ class RowChecks:
         try:
             await check_unique(codec, index, rows, x)
         except SqlError as error:
-            if postponed is None or not self._is_about_old_version(error, rows[0], x):
+            if postponed is None or error.code not in VIOLATIONS or not self._is_outdated(rows[0], x):
                 raise
             postponed.append(self._check_by_key(index.id, rows), x.budget)
 
     def immediate_references(self, changes: RowChanges, x: ExecContext) -> list[Reference]:
         """Return the foreign keys that the changes may violate, and that are not deferred."""
-        table, old, new, _ = changes
+        _, old, new, is_replica, _ = changes
+        table = self._codec.table
         return [
             reference_of(x.catalog, table, desc)
             for desc in self._foreign_keys
-            if not x.deferred.is_deferred(desc.id, desc.deferral)
+            if not (is_replica or x.deferred.is_deferred(desc.id, desc.deferral))
             and (not old or is_assigned(tested_columns(table, desc), old, new))
         ]
 
@@ -85,40 +81,47 @@ class RowChecks:
         self, changes: RowChanges, x: ExecContext, postponed: Spool[PendingCheck] | None = None
     ) -> None:
         """Check the table's foreign keys, or queue the checks of those that are deferred."""
-        table, old, new, _ = changes
+        _, old, new, is_replica, _ = changes
         for desc in self._foreign_keys:
-            if desc.deferral and x.deferred.is_deferred(desc.id, desc.deferral):
-                tested = tested_columns(table, desc)
-                rows = [
-                    row for i, row in enumerate(new) if not old or any(old[i][p] != row[p] for p in tested)
-                ]
-                if rows:
-                    x.deferred.waiting.append(self._check_by_key(desc.id, rows), x.budget)
+            if desc.deferral and not is_replica and x.deferred.is_deferred(desc.id, desc.deferral):
+                self._defer(desc, changes, x)
         if not (references := self.immediate_references(changes, x)):
             return
         try:
             await check_children(references, old, new, x)
         except SqlError as error:
-            if postponed is None or not self._is_about_old_version(error, new[0], x):
+            if postponed is None or error.code not in VIOLATIONS or not self._is_outdated(new[0], x):
                 raise
             for reference in references:
-                postponed.append(self._later_check(reference, changes), x.budget)
+                if not old or any(old[0][p] != new[0][p] or new[0][p] is None for p in reference.columns):
+                    postponed.append(self._check_of_old_version(reference, new[0]), x.budget)
 
-    def _later_check(self, reference: Reference, changes: RowChanges) -> PendingCheck:
+    def _defer(self, desc: ForeignKeyDesc, changes: RowChanges, x: ExecContext) -> None:
+        table = self._codec.table
+        tested = tested_columns(table, desc)
+        _, old, new, _, _ = changes
+        rows = [row for i, row in enumerate(new) if not old or any(old[i][p] != row[p] for p in tested)]
+        if rows:
+            x.deferred.waiting.append(self._check_by_key(desc.id, rows), x.budget)
+        if x.work.triggers is None:
+            return
+        # A trigger may have given a row another primary key, at a time when it had made the constraint immediate.
+        for row in rows:
+            if self._is_outdated(row, x):
+                check = self._check_of_old_version(reference_of(x.catalog, table, desc), row)
+                x.deferred.waiting.append(check, x.budget)
+
+    def _check_of_old_version(self, reference: Reference, row: Row) -> PendingCheck:
         """Return the check of a foreign key for a row that has been changed again, perhaps in its primary key too."""
-        (row,) = changes.new
         if None in [row[p] for p in reference.columns]:  # Only MATCH FULL can be violated.
             return self._check_by_key(reference.desc.id, [row] if reference.desc.match == "f" else [])
-        orphans = tuple(reference.rows_to_check(changes.old, changes.new))
-        return PendingCheck(reference.desc.id, changes.table.id, (), orphans=orphans)
+        return PendingCheck(reference.desc.id, self._codec.table.id, (), orphans=(row,))
 
     def _check_by_key(self, constraint_id: int, rows: Rows) -> PendingCheck:
         return PendingCheck(constraint_id, self._codec.table.id, tuple(map(self._codec.key_of, rows)))
 
-    def _is_about_old_version(self, error: SqlError, row: Row, x: ExecContext) -> bool:
-        """Whether an error is a violation by a row that has been updated or deleted since."""
-        if error.code not in VIOLATIONS:
-            return False
+    def _is_outdated(self, row: Row, x: ExecContext) -> bool:
+        """Whether a row that the statement wrote has been updated or deleted since."""
         written = self._codec.encode(row)
         key = self._codec.key_of(row)
         return txn_of(x).buffered([key]).get(key, written) != written

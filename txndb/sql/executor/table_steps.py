@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from txndb.errors import sql_error
 from txndb.sql.binder.fk_relations import keyed_columns
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper
 from txndb.sql.executor.child_cache import ChildCache
 from txndb.sql.executor.context import ExecContext, RowChanges
@@ -14,6 +15,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.referential_actions import ReferentialAction, action_of, deletes_commute
 from txndb.sql.executor.row_checks import RowChecks
 from txndb.sql.executor.writer import is_assigned, is_referenced
+from txndb.sqlstate import SqlState
 
 KeySource = tuple[bytes, bool]
 """The prefix of a referenced index, and whether its rows are updated. It determines which keys are removed."""
@@ -58,34 +60,49 @@ class TableSteps:
     def __init__(self, x: ExecContext) -> None:
         self._x = x
         self._stamp = x.catalog.stamp
-        self._incoming_keys: dict[tuple[int, int, bool], list[IncomingKey]] = {}
+        self._has_seen_ddl = False
+        self._incoming_keys: dict[tuple[int, int, bool, bool], list[IncomingKey]] = {}
         self._row_checks: dict[int, RowChecks] = {}
         self._commuting: dict[int, bool] = {}
 
     def _follow_ddl(self) -> None:
         if self._stamp is not self._x.catalog.stamp:
             self._stamp = self._x.catalog.stamp
+            self._has_seen_ddl = True
             self._incoming_keys.clear()
+            self._row_checks.clear()
             self._commuting.clear()
 
+    def _current(self, table: TableDesc) -> TableDesc:
+        """Return the descriptor that a table with queued rows has now, or raise 55006 if the rows no longer fit it."""
+        self._follow_ddl()
+        current = self._x.catalog.by_id(table.id) if self._has_seen_ddl else table
+        if current is table:
+            return table
+        if not isinstance(current, TableDesc) or _row_format(current) != _row_format(table):
+            raise sql_error(
+                SqlState.OBJECT_IN_USE, f'cannot alter "{table.name}" because it has pending trigger events'
+            )
+        return current
+
     def row_checks(self, table: TableDesc) -> RowChecks:
-        """Return the checks of a table's own constraints. DDL cannot change them while the table has queued rows."""
-        checks = self._row_checks.get(table.id)
-        if checks is None or checks.table is not table:
-            checks = self._row_checks[table.id] = RowChecks(table, self._x)
-        return checks
+        """Return the checks of a table's own constraints."""
+        table = self._current(table)
+        if table.id not in self._row_checks:
+            self._row_checks[table.id] = RowChecks(table, self._x)
+        return self._row_checks[table.id]
 
     def deletes_commute(self, table: TableDesc) -> bool:
-        self._follow_ddl()
+        table = self._current(table)
         if table.id not in self._commuting:
             self._commuting[table.id] = deletes_commute(table, self._x)
         return self._commuting[table.id]
 
     def incoming_keys(self, changes: RowChanges) -> list[IncomingKey]:
         """Return the foreign keys whose parents the changes may have removed, in the order in which they act."""
-        table, old, new, below = changes
-        self._follow_ddl()
-        identity = (table.id, below, bool(new))
+        table, old, new, is_replica, below = changes
+        table = self._current(table)
+        identity = (table.id, below, bool(new), is_replica)
         keys = self._incoming_keys.get(identity)
         if keys is None:
             # The look-up makes the transaction conflict with DDL on the referencing tables, so it must be necessary.
@@ -93,17 +110,25 @@ class TableSteps:
                 new and not is_assigned(keyed_columns(table), old, new)
             ):
                 return []
-            keys = self._incoming_keys[identity] = sorted(self._look_up(changes), key=lambda key: key.id)
+            keys = self._incoming_keys[identity] = sorted(
+                self._look_up(table, changes), key=lambda key: key.id
+            )
         return [key for key in keys if is_assigned(key.columns, old, new)] if new else keys
 
-    def _look_up(self, changes: RowChanges) -> Iterator[IncomingKey]:
+    def _look_up(self, table: TableDesc, changes: RowChanges) -> Iterator[IncomingKey]:
         x = self._x
-        table = parent = changes.table
+        parent = table
         while parent.id != changes.below:
             for reference in references_to(x.catalog, parent) if x.catalog.is_referenced(parent.id) else ():
                 action = action_of(x.catalog, reference, on_update=bool(changes.new))
-                is_enabled = not x.env.is_replica and reference.desc.id not in table.disabled_key_ids
+                is_enabled = not changes.is_replica and reference.desc.id not in table.disabled_key_ids
                 yield IncomingKey(action, table, is_enabled=is_enabled)
             if not parent.ancestor_is_referenced:
                 return
             (parent,) = parents_of(x.catalog, parent)
+
+
+def _row_format(table: TableDesc) -> object:
+    """Return what determines the layout and the keys of a table's rows, and the tables that they belong to."""
+    columns = [(column.position, column_type(column), column.virtual) for column in table.columns]
+    return table.primary.id, table.next_position, columns, table.parent_ids

@@ -47,8 +47,10 @@ async def fire_queued(firing: TriggerEvent, x: ExecContext) -> None:
     async def fire() -> None:
         routines_of(x.env).fire(firing)
 
+    assert x.work.triggers is not None
+    used_table_ids = [table_id for table_id, _ in x.work.triggers.captures]
     # Even a trigger that is not volatile sees the statement's writes.
-    await routines_of(x.env).entered(x.with_view(full_txn(txn_of(x))), fire)
+    await routines_of(x.env).entered(x.with_view(full_txn(txn_of(x))), fire, used_table_ids)
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None:

@@ -266,7 +266,9 @@ class RowWriter:
             watcher.note(self.codec, old, new, x.work)
         if self._has_after_checks and (new or (old and self.is_referenced)):
             if not (old and new) or self._needs_check(old, new):
-                x.check_queue().append(RowChanges(self.codec.table, old, new, below), x.budget)
+                x.check_queue().append(
+                    RowChanges(self.codec.table, old, new, x.env.is_replica, below), x.budget
+                )
 
     def _needs_check(self, old: Rows, new: Rows) -> bool:
         always, unless_null = self._checked_columns

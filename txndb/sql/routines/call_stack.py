@@ -12,7 +12,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
@@ -68,7 +68,7 @@ class RunningStatement(NamedTuple):
     """A running statement."""
 
     x: ExecContext
-    relations: Iterable[int] | None
+    relations: Collection[int] | None
     """The relations that it reads or modifies, or None for DDL."""
     subqueries: dict[Any, Any]
 

@@ -5,7 +5,7 @@ Each session has one `Routines` object, available as `env.routines`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -68,7 +68,7 @@ class Routines:
         self,
         x: ExecContext,
         work: Callable[[], Coroutine[Any, Any, T]],
-        relations: Iterable[int] | None = (),
+        relations: Collection[int] | None = (),
     ) -> T:
         """Run `work`, which is a statement or part of one, with the call stack set up so that it may call functions.
 

@@ -226,7 +226,9 @@ class ModifyState:
         root = self._dml.target.table
         if is_referenced(x.catalog, root):
             new_rows = [] if row is None else [state.relation.to_root(row)]
-            x.check_queue().append(RowChanges(root, [relation.to_root(old)], new_rows), x.budget)
+            x.check_queue().append(
+                RowChanges(root, [relation.to_root(old)], new_rows, x.env.is_replica), x.budget
+            )
         return state, row
 
     def _finish_row(self, event: str, old: Row | None, new: Row | None) -> None:
