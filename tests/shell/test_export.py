@@ -46,3 +46,8 @@ def test_copy_keeps_its_bytes(tmp_path: Path) -> None:
     assert piped.startswith(b"PGCOPY\n\xff\r\n\0") and piped.endswith(b"\xff\xfe\0\0\0\4\x1b[0m\xff\xff")
     export("-e", f"\\o {tmp_path / 'out'}", "-e", copy)
     assert (tmp_path / "out").read_bytes() == piped
+
+
+def test_json_keeps_a_document_with_half_of_a_surrogate_pair() -> None:
+    query = r"""SELECT '[ "\ud800 \" x" ]'::json AS d"""
+    assert export("--format", "json", "-e", query) == b'[\n  {"d":["\\ud800 \\" x"]}\n]\n'

@@ -20,6 +20,7 @@ FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
 _BOOL_OID: Final = 16
 _PANEL_WIDTH_MAX: Final = 60
 _JSON_OIDS: Final = (114, 3802)
+_JSON_STRING_OR_SPACE: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|[ \t\r\n]++')
 _CSV_SPECIAL: Final = re.compile(r'[,"\r\n]')
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
@@ -126,11 +127,16 @@ def _json(cursor: Cursor, names: list[str]) -> str:
         shown = [text if _is_text_only(value) else value for value, text in zip(row, texts, strict=True)]
         for index in json_columns:  # The driver would round a document's numbers to floats.
             if (document := texts[index]) is not None:
-                shown[index] = msgspec.Raw(msgspec.json.format(document, indent=-1))
+                shown[index] = msgspec.Raw(_on_one_line(document))
         members = zip(keys, shown, strict=True)
         pairs = ",".join([f"{key}:{_encode_json(value).decode()}" for key, value in members])
         lines.append(f"  {{{pairs}}}")
     return "[\n" + ",\n".join(lines) + ("\n]\n" if lines else "]\n")
+
+
+def _on_one_line(document: str) -> str:
+    """Remove the white space between the tokens of a JSON document."""
+    return _JSON_STRING_OR_SPACE.sub(lambda match: match[1] or "", document)
 
 
 def _is_text_only(value: object) -> bool:
