@@ -88,6 +88,10 @@ def literal_named(
     ctx: ParseContext, pos: int, parts: list[str], modifiers: list[ast.Expr] | None, text: Token
 ) -> ast.Expr:
     type_ = plain_type(ctx, pos, parts, modifiers or (), quoted=ctx.sql[pos - 1] == '"')
+    if (
+        not modifiers
+    ):  # Unlike in a cast, CHAR and BIT without a length do not cut the value to one character.
+        type_ = ast.TypeName(type_.parts, pos=type_.pos)
     return literal_builtin(ctx, pos, type_, text)
 
 
