@@ -199,9 +199,7 @@ def shorten(shape: str) -> tuple[str, list[int]]:
         indexes += range(marks, marks + marks_before)
         marks += marks_before
         at = match.end()
-        repeats = [
-            (run["item"], len(run[0]) // len(run["item"])) for run in _REPEATED_ITEM.finditer(match["items"])
-        ]
+        repeats = _runs_of_items(match["items"])
         yield_point(len(repeats))
         shortened = {item: _shorten_item(item) for item in dict(repeats)}
         first_marks = {}
@@ -217,6 +215,16 @@ def shorten(shape: str) -> tuple[str, list[int]]:
     pieces.append(shape[at:])
     indexes += range(marks, marks + count_marks(pieces[-1]))
     return "".join(pieces), indexes
+
+
+def _runs_of_items(items: str) -> list[tuple[str, int]]:
+    """Return each item of a list, with the number of times that it occurs in a row."""
+    runs = []
+    at = 0
+    while run := _REPEATED_ITEM.match(items, at):
+        runs.append((run["item"], len(run[0]) // len(run["item"])))
+        at = run.end()
+    return runs
 
 
 def _shorten_item(item: str) -> tuple[str, list[int]]:
