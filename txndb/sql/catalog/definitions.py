@@ -81,6 +81,14 @@ class Definition:
         return f"Definition({self.text or self.tree!r})"
 
     @property
+    def collated_column(self) -> int | None:
+        """If the definition is just a column with a COLLATE clause, the position of that column."""
+        match self.tree:
+            case Node(kind="collate", fields=(Node(kind="column", fields=(_, _, int(position), *_)), *_)):
+                return position
+        return None
+
+    @property
     def own_columns(self) -> list[int]:
         """The positions of the columns that the definition reads from its own table."""
         return [column for object_id, column in self.references if not object_id and column >= 0]

@@ -32,7 +32,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.definitions import Definition, Node, decode_definition, encode_definition, node
+from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
@@ -560,10 +560,8 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
 
     def collated_column(self, key: ColumnDesc) -> ColumnDesc | None:
         """If a hidden column holds another column with a COLLATE clause, return that other column."""
-        match key.generated.tree if key.hidden and key.generated else None:
-            case Node(kind="collate", fields=(Node(kind="column", fields=(_, _, int(position), *_)), *_)):
-                return self.column_at(position)
-        return None
+        position = key.generated.collated_column if key.hidden and key.generated else None
+        return None if position is None else self.column_at(position)
 
     def column(self, name: str) -> ColumnDesc | None:
         """Return the column with this name, which may be a hidden one, or None."""
