@@ -22,8 +22,6 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.foreign_keys import Reference, RemovedKeys, reference_of
 from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.scan_spec import make_program
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writer import in_turns, txn_of
@@ -62,17 +60,9 @@ class ChildSearch:
             async for rows in table.find(removed, x, lock, needs_one=needs_one):
                 yield table, rows
 
-    async def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:
-        """Yield the children of these keys for an action, in the column layout of the foreign key's table.
-
-        All are read first, because the action may move them to a later key or partition.
-        """
-        spooled: Spool[Rows] = Spool(rows_bytes)
-        batches = (table.to_root(rows) async for table, rows in self.find(removed, x, Lock.EXCLUSIVE))
-        async for rows in rebatched(batches):
-            spooled.append(rows, x.budget)
-        for rows in spooled:
-            yield rows
+    def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:
+        """Yield the children of these keys for an action, in the column layout of the foreign key's table."""
+        return rebatched(table.to_root(rows) async for table, rows in self.find(removed, x, Lock.EXCLUSIVE))
 
 
 def _stored_copies(

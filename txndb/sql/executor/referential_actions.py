@@ -35,6 +35,8 @@ from txndb.sql.executor.foreign_keys import Reference, RemovedKeys, references_t
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.modify.state import modified_by_trigger
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import TableCodec, table_codec
 from txndb.sql.executor.writer import in_turns, is_referenced, txn_of
 from txndb.sql.optimizer.planner import plan_statement
@@ -152,13 +154,15 @@ class ReferentialAction:
             batches = cache.children(key)
         else:
             batches = self.search.rows_to_change(removed, x)
-        is_first = True
+        # All children are read first, because the action may move them to a later key or partition.
+        children: Spool[Rows] = Spool(rows_bytes)
         async for rows in batches:
-            if not is_first:
+            children.append(rows, x.budget)
+        for number, rows in enumerate(children):
+            if number:
                 await asyncio.sleep(0)
                 if statement.row_at_a_time and not self._are_unchanged(rows, x):
                     raise modified_by_trigger("updated or deleted")
-            is_first = False
             await statement.run_referential_action(rows, x)
 
     def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
