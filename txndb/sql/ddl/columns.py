@@ -56,7 +56,7 @@ from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
-from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
+from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
 from txndb.sqlstate import SqlState
 
 
@@ -176,6 +176,8 @@ def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
     """Whether every stored value of the old type is already a valid value of the new type."""
     if old.ordering != new.ordering:
         return False
+    if old.oid == new.oid == BPCHAR.oid and new.typmod < 0:
+        return True
     if old.oid == new.oid == NUMERIC.oid:
         return new.typmod < 0
     if {old.oid, new.oid} <= INTEGER_OIDS:
