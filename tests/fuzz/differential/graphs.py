@@ -218,12 +218,12 @@ class Graph:
         source = {"id": rng.choice(("id", "r", "id + 1")), "g": "g", "h": rng.choice(("h", "y"))}
         row = " AND ".join(f"{column} = OLD.{source[column]}" for column in table.primary_key)
         value = rng.choice(("NULL", "OLD.h", "OLD.h + 1", "NEW.g"))
-        write = rng.choice(
-            (
-                f"DELETE FROM {table.name} WHERE {row};",
-                *[f"UPDATE {table.name} SET {key.columns[-1]} = {value} WHERE {row};"] * 2,
-            )
+        column = key.columns[-1]
+        # Only PostgreSQL refuses a BEFORE trigger that writes its own row without changing it.
+        update = (
+            f"UPDATE {table.name} SET {column} = {value} WHERE {row} AND {column} IS DISTINCT FROM {value};"
         )
+        write = rng.choice((f"DELETE FROM {table.name} WHERE {row};", update, update))
         undo = rng.choice(("", "", "RAISE unique_violation;"))
         return f"BEGIN {write} {undo} EXCEPTION WHEN unique_violation THEN NULL; END;"
 

@@ -239,7 +239,7 @@ class Servers:
             return self._run_alone(statement)
         if text.startswith(_TRANSACTION_CONTROL):
             expected = self.postgres.send(text)
-            if reason := exclusion(BY_POSTGRES, text, expected):
+            if reason := exclusion(BY_POSTGRES, text, expected) or self._recheck_of_invalid_key(expected):
                 return Verdict(EXCLUDED, expected, self.txndb.send("ROLLBACK"), reason)
             return compare(statement, expected, self.txndb.send(text))
         planned = self.postgres.attempt(f"EXPLAIN {text}", params) if statement.lazy else Reply()
@@ -291,17 +291,19 @@ class Servers:
             return REWRITTEN_ROW
         if statement.reads_only and "value for domain" in expected.message and not _DOMAINS.search(text):
             return "PostgreSQL gives an array literal the domain of the column that it is compared with"
-        if text.startswith("UPDATE") and (
-            key := re.match(r'23503 insert or .*? constraint "(\w+)"', str(expected))
-        ):
+        if text.startswith("UPDATE") and expected.error == "23503" and undo != "ROLLBACK":
             self.postgres.query(undo)
             self.postgres.begin()
-            if undo != "ROLLBACK" and self.postgres.query(
-                f"SELECT FROM pg_constraint WHERE conname = '{key[1]}' AND NOT convalidated"
-            ):
-                return (
-                    "PostgreSQL checks an unchanged NOT VALID key of a row that the transaction has written"
-                )
+            return self._recheck_of_invalid_key(expected)
+        return ""
+
+    def _recheck_of_invalid_key(self, expected: Reply) -> str:
+        """Return a reason for exclusion if an error of PostgreSQL, which has been undone, is about a NOT VALID key."""
+        key = re.match(r'23503 insert or .*? constraint "(\w+)"', str(expected))
+        if key and self.postgres.query(
+            f"SELECT FROM pg_constraint WHERE conname = '{key[1]}' AND NOT convalidated"
+        ):
+            return "PostgreSQL checks an unchanged NOT VALID key of a row that the transaction has written"
         return ""
 
     def _fails_without_rows_in(self, table: str, text: str, params: tuple[str | None, ...]) -> bool:
