@@ -25,6 +25,9 @@ _INSERT: Final = "INSERT INTO inbox (id, code, element) VALUES ($1, $1, $1)"
 _TOUCH_OLDEST: Final = "UPDATE inbox SET touched = touched + 1 WHERE id = (SELECT min(id) FROM inbox)"
 _ARCHIVE: Final = (
     "WITH copied AS (INSERT INTO archive (element) SELECT element FROM inbox) DELETE FROM inbox",
+    # A CTE that the main statement reads runs first, and one that nothing reads runs last.
+    """WITH copied AS (INSERT INTO archive (element) SELECT element FROM inbox RETURNING 1)
+    DELETE FROM inbox WHERE (SELECT count(*) FROM copied) >= 0""",
     "WITH moved AS (DELETE FROM inbox RETURNING element) INSERT INTO archive (element) SELECT element FROM moved",
     """WITH job AS MATERIALIZED (SELECT id FROM inbox ORDER BY id LIMIT 3 FOR UPDATE SKIP LOCKED),
         copied AS (INSERT INTO archive (element) SELECT element FROM inbox JOIN job USING (id))

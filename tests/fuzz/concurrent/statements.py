@@ -48,7 +48,8 @@ FAMILIES: Final = {
         "DELETE FROM items WHERE v = (SELECT min(v) FROM items WHERE {where}) RETURNING k",
     ),
     "moves": (
-        "WITH copied AS (INSERT INTO archive SELECT k, v FROM items) DELETE FROM items WHERE {where} RETURNING k, v",
+        "WITH copied AS (INSERT INTO archive SELECT k, v FROM items RETURNING k) "
+        "DELETE FROM items WHERE ({where}) AND (SELECT count(*) FROM copied) >= 0 RETURNING k, v",
         "WITH gone AS (DELETE FROM items WHERE {where} RETURNING k, v) INSERT INTO archive SELECT k, v FROM gone",
         "WITH copied AS (INSERT INTO archive SELECT k, v FROM items RETURNING k) "
         "UPDATE items SET v = v + {value} WHERE k IN (SELECT k FROM copied) AND {where}",
