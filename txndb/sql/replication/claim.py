@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, sql_error
+from txndb.errors import OutcomeUnknownError, UnavailableError, best_effort, sql_error
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import STOPPING, Slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import SessionInfo
@@ -107,7 +107,7 @@ class Claim:
         self.use.state = STOPPING
         try:
             if self.use.sent_lsn:
-                with suppress(TxndbError, TimeoutError):
+                with best_effort(TimeoutError):
                     async with asyncio.timeout(RELEASE_TIMEOUT_S):
                         await commit_alone(
                             self._kv, partial(self._store, is_claimed=self._is_own_temporary_slot)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
 from txndb.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.activity import SlotUse
@@ -134,7 +133,7 @@ async def drop_temporary_slots(kv: KV, info: SessionInfo) -> None:
                 delete_slot(txn, name)
 
     if info.slots:
-        with suppress(TxndbError):
+        with best_effort():
             await commit_alone(kv, drop)
 
 

@@ -20,7 +20,6 @@ from collections.abc import (
     Coroutine,
     Sequence,
 )
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -29,6 +28,8 @@ from msgspec.structs import replace
 from txndb.errors import (
     InternalError,
     TxndbError,
+    best_effort,
+    log_if_internal,
     sql_error,
 )
 from txndb.sql.bridge import bridged
@@ -124,7 +125,8 @@ class Worker:
                 self._report = await self._state.read(self._services.kv.snapshot(), Report)
                 self._report.process_id = self._session.process_id
                 await _run_together(self._keep_replicating(), self._keep_reporting())
-        except (ClaimLostError, TxndbError):
+        except (ClaimLostError, TxndbError) as error:
+            log_if_internal(error)
             self._services.host.spawn(claim.release(), f"release of job {claim.id}")
 
     async def _keep_replicating(self) -> None:
@@ -353,7 +355,7 @@ class Worker:
         return f"{verb} table {attempt.relation}"
 
     async def _store_report(self) -> None:
-        with suppress(TxndbError):  # The next report follows soon.
+        with best_effort():  # The next report follows soon.
             await self._claim.update(lambda txn, _: self._state.put(txn, self._report))
 
     async def _keep_reporting(self) -> None:
