@@ -36,12 +36,12 @@ $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
 # Compiling all development tools would take most of the time, and Python compiles a module when it is first used.
-$(STAMP): pyproject.toml constraints.txt txndb/versions.py | $(BIN)/pip
+$(STAMP): pyproject.toml constraints.txt txndb/releases/versions.py | $(BIN)/pip
 	$(INSTALL) --no-compile -e '.[dev]'
 	touch $@ $(BIN)/txndb
 
 # The demo needs txndb and its dependencies, but none of the tools for development.
-$(BIN)/txndb: pyproject.toml constraints.txt txndb/versions.py | $(BIN)/pip
+$(BIN)/txndb: pyproject.toml constraints.txt txndb/releases/versions.py | $(BIN)/pip
 	$(INSTALL) -e .
 
 demo: $(BIN)/txndb

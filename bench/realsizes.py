@@ -24,7 +24,7 @@ from peer import postgresql, program
 from publish import replace_between
 from run import number
 
-from txndb.platform import resident_bytes_of
+from txndb.host.platform import resident_bytes_of
 from txndb.tools.bench import percentile
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 

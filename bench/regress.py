@@ -27,7 +27,7 @@ from psycopg.conninfo import make_conninfo
 from regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
 from transactions import execute
 
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster
 
 sys.path.append(str(Path(__file__).parents[1]))

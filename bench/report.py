@@ -19,7 +19,7 @@ from pathlib import Path
 from peer import program
 from publish import replace_between, text_around
 
-from txndb.versions import RELEASE
+from txndb.releases.versions import RELEASE
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs" / "performance.md"

@@ -19,7 +19,7 @@ from publish import replace_between
 from transactions import PGBENCH, load, processor_ms, run
 
 from txndb.client import connect
-from txndb.platform import resident_bytes_of
+from txndb.host.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster
 
 IDLE_S = 10.0

@@ -20,7 +20,7 @@ from psycopg.rows import TupleRow
 from publish import replace_between
 from transactions import processor_ms
 
-from txndb.platform import resident_bytes_of
+from txndb.host.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
 ACCOUNTS = 10_000

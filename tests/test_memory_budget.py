@@ -3,8 +3,8 @@
 import pytest
 
 from txndb.errors import TxndbError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget, MemoryKind, Reservation
+from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
+from txndb.resources.limits import NodeLimits
 
 MB = 1024 * 1024
 

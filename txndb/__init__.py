@@ -9,14 +9,18 @@ driver's list, because reading that would import the driver. A test checks that 
 from __future__ import annotations
 
 import importlib
+import sys
 from typing import TYPE_CHECKING, Any
 
-from txndb.versions import RELEASE
+from txndb.releases.aliases import ALIASES, AliasImporter
+from txndb.releases.versions import RELEASE
 
 if TYPE_CHECKING:
     from txndb.client import *  # noqa: F403 - `__all__` below says which
 
 __version__ = RELEASE
+
+sys.meta_path.append(AliasImporter())
 
 __all__ = [
     "BINARY",
@@ -58,7 +62,9 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Import a name from the driver on first use (PEP 562)."""
+    """Import a name from the driver, or a module under its former name, on first use (PEP 562)."""
+    if f"{__name__}.{name}" in ALIASES:
+        return importlib.import_module(f"{__name__}.{name}")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = globals()[name] = getattr(importlib.import_module("txndb.client"), name)

@@ -12,13 +12,13 @@ from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import TABLES, prefix_end
 from txndb.errors import TxndbError
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.releases.versions import Since
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.sql.commands import concurrent_index
 from txndb.sql.jobs import claims, records
-from txndb.versions import Since
 
 ROWS = 60
 BACKUP_BYTES = 4000

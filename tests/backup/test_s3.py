@@ -17,7 +17,7 @@ import pytest
 import txndb
 from tests.support.sql.dumps import SCRIPT, definitions, restored, rows
 from txndb.errors import SqlError
-from txndb.limits import NodeLimits
+from txndb.resources.limits import NodeLimits
 from txndb.server.disk import s3
 from txndb.server.disk.locations import open_location
 from txndb.tools.localcluster import LocalCluster

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from tests.support.checkers.elle_histories import concurrent
-from txndb import limits
 from txndb.checkers import longfork
 from txndb.checkers.history import Op
+from txndb.resources import limits
 
 
 def reads(*groups: dict[int, int | None]) -> list[Op]:

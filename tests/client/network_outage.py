@@ -16,9 +16,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 
 from tests.support.pgwire.serving import Serving, serving
-from txndb import aio, silence
+from txndb import aio
 from txndb.client import OperationalError, connect
 from txndb.client.waiting import finish
+from txndb.host import silence
 from txndb.pgwire import frontend
 
 

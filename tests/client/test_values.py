@@ -12,10 +12,10 @@ import pytest
 
 import txndb.client as driver
 from tests.support.client.fixtures import Connect
-from txndb import limits
 from txndb.client.placeholders import arrange, convert
 from txndb.client.target import parse_target
 from txndb.client.values import adapt, loader
+from txndb.resources import limits
 
 UTC = datetime.UTC
 VALUES = [

@@ -18,8 +18,8 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.catalogleases.messages import Revoke, encode_message
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
-from txndb.ids import NodeId, Timestamp
-from txndb.limits import CATALOG_LEASE_GIVE_UP_S
+from txndb.primitives.ids import NodeId, Timestamp
+from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog

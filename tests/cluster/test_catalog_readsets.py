@@ -18,13 +18,13 @@ from txndb.cluster.catalogleases.acquirer import Acquisition
 from txndb.cluster.catalogleases.messages import ChangeNotice, encode_message
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import RetryError, SqlError
-from txndb.ids import NodeId, Timestamp
+from txndb.primitives.ids import NodeId, Timestamp
+from txndb.releases.versions import Since
 from txndb.sim.nemesis import both
 from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl.context import DdlContext
-from txndb.versions import Since
 
 LEASE_S = LEASE_US / 1e6
 NO_WAIT_S = LEASE_S / 8

@@ -8,8 +8,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.other_icu import change_finnish_keys
 from txndb.cluster.collations import CollationReport
 from txndb.errors import TxndbError
+from txndb.releases.versions import Since
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
-from txndb.versions import Since
 
 OLD_VERSION = Since.COLLATION_FINGERPRINTS - 1
 

@@ -16,7 +16,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
 from txndb.encoding.keys import index_prefix
 from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn

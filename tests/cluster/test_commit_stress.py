@@ -22,7 +22,7 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
 from txndb.encoding.keys import index_prefix
 from txndb.errors import OutcomeUnknownError, TxndbError
-from txndb.ids import AttemptId, NodeId, Timestamp
+from txndb.primitives.ids import AttemptId, NodeId, Timestamp
 from txndb.ranges import api
 from txndb.storage import mvcc
 from txndb.txn.api import Lock

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld, dispose_worlds
 from txndb.errors import RetryError
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.clients import SimConnection
-from txndb.versions import BINARY_VERSION, Since
 
 CLIENTS, TURNS = 8, 4
 

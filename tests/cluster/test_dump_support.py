@@ -10,10 +10,10 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, leased
 from txndb.errors import TxndbError
-from txndb.limits import EXPORTED_SNAPSHOTS_MAX
+from txndb.releases.versions import Since
+from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 from txndb.tools.localcluster import LocalCluster
-from txndb.versions import Since
 
 EXPORT = "SELECT pg_export_snapshot()"
 PARENT_AND_CHILD = (

@@ -7,10 +7,10 @@ import pytest
 from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError
-from txndb.ids import Timestamp
-from txndb.limits import CATALOG_LEASE_US, LOG_ROOM_BYTES_MIN
+from txndb.primitives.ids import Timestamp
 from txndb.ranges.command import IngestCommand
 from txndb.ranges.replica import brings_data
+from txndb.resources.limits import CATALOG_LEASE_US, LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.disk import FREE_BYTES
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
 from txndb.errors import DiskFullError, LockTimeoutError, SqlError
-from txndb.limits import LOG_ROOM_BYTES_MIN
-from txndb.memory import MemoryScratch
+from txndb.memory.budget import MemoryScratch
 from txndb.ranges import pacing
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.txn.commit import committer, presplit, write_set
 from txndb.txn.commit.participants import Participants
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.errors import LockTimeoutError, QueryCanceledError, SqlError
-from txndb.limits import LOCK_WAIT_US
+from txndb.resources.limits import LOCK_WAIT_US
 from txndb.sql.session.session import Session
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.errors import RetryError
-from txndb.limits import OUTCOME_TTLS_MAX
+from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sim.machine.network import NetworkOptions
 from txndb.txn.commit import write_set
 

@@ -8,15 +8,15 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import LockTimeoutError
-from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api, reading
 from txndb.ranges.leaseholder import Leaseholder
+from txndb.releases.versions import BINARY_VERSION
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.txn.api import Lock, ScanOptions
 from txndb.txn.coordinator import Transaction
 from txndb.txn.multispan import one_by_one
 from txndb.txn.readahead import _some_pages
 from txndb.txn.snapshots import SnapshotReads
-from txndb.versions import BINARY_VERSION
 
 
 def key(number):

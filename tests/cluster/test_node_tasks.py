@@ -17,7 +17,7 @@ from txndb.errors import (
     TxndbError,
     UnavailableError,
 )
-from txndb.ids import AttemptId, NodeId, RangeId, Timestamp
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, Timestamp
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.state import ListingPrepareRecord, PreparedAttempt
 

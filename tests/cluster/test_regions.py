@@ -5,7 +5,7 @@ outage.
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.limits import CATALOG_LEASE_US
+from txndb.resources.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
 ONE_WAY_US = ((0, 30_000, 40_000), (30_000, 0, 65_000), (40_000, 65_000, 0))

@@ -11,8 +11,8 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
 from txndb.ranges import api
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.routing import Sender
-from txndb.versions import BINARY_VERSION, Since
 
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
 both_levels = pytest.mark.parametrize("begin", ["BEGIN", READ_COMMITTED])

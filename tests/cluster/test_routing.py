@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.ids import NodeId, RangeId
+from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.txn.routing import RangeCache
 

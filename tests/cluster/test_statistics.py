@@ -7,8 +7,8 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
 from txndb.errors import SnapshotTooOldError, TxndbError
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sql.statistics import service
-from txndb.versions import BINARY_VERSION, Since
 
 FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
 

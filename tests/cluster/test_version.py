@@ -8,11 +8,11 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.identity import IDENTITY_KEY
 from txndb.errors import SqlError, StoreError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.machine.host import SimHost
 from txndb.sql import compat
 from txndb.sql.ddl.compat import needs_migration
-from txndb.versions import BINARY_VERSION, Since
 
 
 def releases(*versions: int, joined: int = 3) -> LeaseWorld:

@@ -10,12 +10,12 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
+from txndb.releases.versions import Since
 from txndb.sim.clients import SimConnection
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.session.api import Notice
 from txndb.sql.session.registry import Sessions
 from txndb.sql.session.session import Session
-from txndb.versions import Since
 
 READ = "SELECT v FROM t WHERE k = 1"
 WRITE = "UPDATE t SET v = 5 WHERE k = 1"

@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worlds
 from txndb.errors import LockTimeoutError, RetryError, SqlError
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.clients import SimConnection
 from txndb.txn import yielding
-from txndb.versions import BINARY_VERSION, Since
 
 DELAY = "SET txndb.reader_yield_after = '100ms'"
 READ_A = "SELECT v FROM a WHERE k = 1"

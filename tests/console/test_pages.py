@@ -12,8 +12,8 @@ from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
+from txndb.releases.versions import Since
 from txndb.sql.session.statement_stats import BOUNDS_US
-from txndb.versions import Since
 
 
 class ConsoleWorld(PlaceWorld):

@@ -11,7 +11,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.catalog_comparison import KNOWN
 from txndb.cluster.placement import values
 from txndb.cluster.policy import ClusterSettings, Zone
-from txndb.limits import CEILINGS, NodeLimits
+from txndb.resources.limits import CEILINGS, NodeLimits
 from txndb.server.metrics import BY_SUBJECT
 from txndb.shell.cli import main
 from txndb.sql.catalog.parameters import SETTINGS, STORAGE_PARAMETERS

@@ -20,7 +20,7 @@ from tests.support.fuzz.baseline import BASELINE_SETUP, read_baseline
 from tests.support.fuzz.budget import budget
 from tests.support.fuzz.damage import damaged
 from txndb.cluster.wire.messages import KvRequest, decode_frame
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 
 pytestmark = pytest.mark.fuzz

@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from txndb.errors import PLAN_CHANGED, SqlError, sql_error
-from txndb.limits import STATEMENT_BYTES_MAX
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.resources.limits import STATEMENT_BYTES_MAX
 from txndb.server.pg.startup import error_response
 
 STARTUP = frontend.startup({"user": "root", "database": "d"})

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 import pytest
 
 from txndb.pgwire import frontend
-from txndb.scheduler import Scheduler
+from txndb.resources.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream

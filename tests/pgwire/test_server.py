@@ -17,10 +17,10 @@ from tests.support.pgwire.fake_session import FakeSession
 from tests.support.pgwire.serving import BOUND_S, Serving, serving
 from tests.support.sql.harness import Database
 from txndb.errors import RetryError
-from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.backend import CommandComplete, DataRow, Done, ErrorResponse, ReadyForQuery
 from txndb.pgwire.framing import Malformed
+from txndb.resources.limits import NodeLimits
 from txndb.server.pg.stream import QUEUE_BYTES_MAX
 
 

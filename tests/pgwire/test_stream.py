@@ -3,8 +3,8 @@
 import struct
 from unittest.mock import Mock
 
-from txndb.limits import NodeLimits
 from txndb.pgwire import frontend
+from txndb.resources.limits import NodeLimits
 from txndb.server.pg.stream import COPY_BYTES_MAX, PgStream
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.fuzz.budget import seeds
 from tests.support.raft.chaos import Violation, run_chaos
 from tests.support.raft.cluster import Cluster
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import Options, Role
 from txndb.sim.broken import without
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.raft.cluster import MemoryLog
 from tests.support.raft.rig import FIVE, LATE_US, ONE, THREE, TWO, Rig, entry
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,
     NEVER_US,

@@ -6,7 +6,7 @@ The message holds the range's locks, and the highest timestamp at which the rang
 from __future__ import annotations
 
 from tests.support.ranges.lock_script import make_txn
-from txndb.ids import Timestamp, Token
+from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges import handover
 from txndb.ranges.handover import decode_handover, encode_handover
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED

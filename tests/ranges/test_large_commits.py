@@ -8,7 +8,7 @@ from __future__ import annotations
 from tests.support.golden import parse_command
 from tests.support.ranges.lock_script import make_txn
 from tests.support.ranges.range_script import RangeScript
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges.lockitems import SHARED
 from txndb.ranges.locks import LockTable
 from txndb.ranges.spans import HeldSpans

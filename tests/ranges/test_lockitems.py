@@ -12,8 +12,7 @@ from hypothesis import given
 from tests.support.ranges.lock_items import items, row
 from tests.support.ranges.lock_script import make_txn
 from txndb.encoding.keys import encode_int
-from txndb.ids import RangeId
-from txndb.limits import SCAN_PAGE_ROWS_MAX
+from txndb.primitives.ids import RangeId
 from txndb.ranges.lockitems import (
     EXCLUSIVE,
     RUN_MIN,
@@ -25,6 +24,7 @@ from txndb.ranges.lockitems import (
     items_of_keys,
 )
 from txndb.ranges.locks import LockTable
+from txndb.resources.limits import SCAN_PAGE_ROWS_MAX
 
 TIME_LIMIT_S = 0.05
 """A generous time limit: one comparison takes well under a millisecond."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable

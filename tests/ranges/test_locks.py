@@ -13,7 +13,7 @@ from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.lock_script import LockScript, make_txn
 from txndb.errors import InternalError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import LockTable
 from txndb.ranges.pointlocks import REBUILD_POINTS_MIN

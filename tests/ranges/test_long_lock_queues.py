@@ -7,7 +7,7 @@ import pytest
 from tests.support.ranges.lock_items import row
 from tests.support.ranges.lock_script import make_txn
 from tests.support.ranges.steps import steps_of
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.api import YieldPolicy
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import LockTable

@@ -15,7 +15,7 @@ from tests.support.ranges.range_script import stamp
 from tests.support.ranges.writes import start_range, write
 from txndb.encoding.columns import ColumnSpec, column_reader
 from txndb.encoding.rows import join_rows, pack_row
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
 from txndb.ranges.pages import PageCache, PageLru
 from txndb.storage import mvcc

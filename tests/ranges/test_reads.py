@@ -12,11 +12,11 @@ from tests.support.golden import parse_command
 from tests.support.ranges import range_script
 from tests.support.ranges.lock_script import make_txn
 from tests.support.ranges.range_script import RangeScript, stamp
-from txndb.ids import TIMESTAMP_MAX
-from txndb.limits import ANSWER_BYTES_MAX, GET_KEYS_MAX, ROW_BYTES_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.leaseholder.core import REDISPATCH_US_MAX
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN
+from txndb.resources.limits import ANSWER_BYTES_MAX, GET_KEYS_MAX, ROW_BYTES_MAX
 from txndb.storage import mvcc
 from txndb.storage.engine import Cursor, WriteBatch
 from txndb.storage.memory import MemoryEngine

@@ -14,7 +14,7 @@ from tests.support.ranges import lock_machine as machine
 from tests.support.ranges.lock_items import items, point, row, span
 from tests.support.ranges.lock_script import make_txn
 from tests.support.ranges.steps import steps_of
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import locks, pointlocks
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict
 from txndb.ranges.locks import EntryState, LockEntry, LockTable

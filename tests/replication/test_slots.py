@@ -9,8 +9,8 @@ from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.replication.consumer import CREATE_SLOT, changes, error_of
 from txndb.cluster.feed import monitor, slot_monitor
 from txndb.cluster.sqlnode import SqlNode
+from txndb.releases.versions import Since
 from txndb.sql.replication.sorting import SortedChanges
-from txndb.versions import Since
 
 PEEK = "SELECT count(*) FROM pg_logical_slot_peek_changes('s', NULL, NULL)"
 STATUS = "SELECT wal_status FROM pg_replication_slots"

@@ -62,7 +62,7 @@ def main(name, kind, *arguments):
     else:
         fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, fcntl_of_macos
     sys.platform = name
-    import txndb.platform  # noqa: F401
+    import txndb.host.platform  # noqa: F401
 
     sys.platform = "linux"
     if kind == "python":

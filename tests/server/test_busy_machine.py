@@ -19,7 +19,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from txndb.platform import resident_bytes_of
+from txndb.host.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 pytestmark = pytest.mark.process

@@ -10,7 +10,7 @@ import time
 import psycopg
 import pytest
 
-from txndb.limits import DRAIN_S
+from txndb.resources.limits import DRAIN_S
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.process

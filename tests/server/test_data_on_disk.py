@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb import platform
 from txndb.errors import StoreError
+from txndb.host import platform
 from txndb.server import resources
 from txndb.server.config import ConfigError, parse_size
 from txndb.storage import rocks

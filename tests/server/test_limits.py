@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from txndb.limits import CEILINGS, NodeLimits
+from txndb.resources.limits import CEILINGS, NodeLimits
 from txndb.server.config import ConfigError, parse_limits, parse_settings
 from txndb.tools.localcluster import LocalCluster
 

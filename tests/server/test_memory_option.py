@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb import platform
-from txndb.limits import NodeLimits
+from txndb.host import platform
+from txndb.resources.limits import NodeLimits
 from txndb.server.config import ConfigError
 from txndb.server.resources import MB, plan_memory
 

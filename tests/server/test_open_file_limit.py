@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from txndb.errors import StoreError
-from txndb.limits import CANCELS_MAX, HTTP_CONNECTIONS_MAX, NodeLimits
+from txndb.resources.limits import CANCELS_MAX, HTTP_CONNECTIONS_MAX, NodeLimits
 from txndb.server.disk import descriptors
 from txndb.server.main import ReadyInfo
 from txndb.server.peers.handshake import MAGIC

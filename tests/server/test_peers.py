@@ -16,7 +16,7 @@ import uvloop
 
 from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.packets import PacketReader
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.server.peers.handshake import MAGIC, VERSION, Welcome, encode_welcome
 from txndb.server.peers.links import COALESCE_BYTES_MAX, WRITE_HIGH_WATER_BYTES
 from txndb.server.peers.transport import ServerTransport

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb import platform
+from txndb.host import platform
 
 pytestmark = pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux")
 RUNNER = Path(__file__).with_name("other_platform.py")

@@ -12,7 +12,7 @@ import pytest
 
 import txndb
 from tests.support.waiting import wait_until
-from txndb import platform
+from txndb.host import platform
 from txndb.server.config import ConfigError, ServerConfig, parse_processes
 from txndb.server.disk.machinedir import MachineDir
 from txndb.server.supervisor import Supervisor

@@ -16,8 +16,8 @@ from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.envelopes import Chain, decode_answer
 from txndb.cluster.wire.packets import PacketReader
 from txndb.errors import DamagedError, RetryError, SqlError, UnavailableError
-from txndb.ids import NodeId
-from txndb.limits import PEER_QUEUE_BYTES_MAX
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import PEER_QUEUE_BYTES_MAX
 from txndb.server.peers import links, rpc
 from txndb.server.peers.handshake import MAGIC, VERSION, Hello, decode_welcome, encode_hello
 from txndb.server.peers.links import LocalEndpoint, Peer

@@ -11,9 +11,9 @@ import pytest
 import txndb
 from tests.support.skips import FIRST_RELEASE, Capability, require
 from txndb.errors import StoreError
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
-from txndb.versions import BINARY_VERSION, Since
 
 RELEASES = {
     1: FIRST_RELEASE,

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.sim.network import Member, Net
 from txndb.errors import InternalError, TxndbError, UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import between, both
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.ranges.state import TERM, attempt, bootstrap_engine, entry, load, meta
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import AbortCommand, PrepareCommand
 from txndb.ranges.state import apply_entries

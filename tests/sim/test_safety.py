@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.safety import RaftWatch

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import data_span
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

@@ -9,11 +9,11 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.support.sql.harness import Database, error_of, run_async
 from txndb.client.target import parse_target
 from txndb.errors import ProtocolError, SqlError
+from txndb.releases.versions import Since
 from txndb.shell.migrate.address import connection_string
 from txndb.sql.session.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.pgoutput import parse_message
-from txndb.versions import Since
 
 
 @pytest.mark.parametrize(

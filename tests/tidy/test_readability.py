@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 PACKAGE = Path(__file__).resolve().parents[2] / "txndb"
 CORE_PACKAGES = ("txn", "ranges", "cluster", "sql/session", "sql/optimizer")

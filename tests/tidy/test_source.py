@@ -140,7 +140,7 @@ def test_platform_specific_calls_are_confined_to_the_platform_module() -> None:
     found = [
         f"{name(path)}: {match[0]}"
         for path in modules("txndb")
-        if not name(path).startswith(("txndb/platform.py", "txndb/testing/jepsen/"))
+        if not name(path).startswith(("txndb/host/platform.py", "txndb/testing/jepsen/"))
         for match in specific.finditer(path.read_text("utf-8"))
     ]
     assert found == []

@@ -12,12 +12,12 @@ import pytest
 
 from tests.support.txn.fakes import FakeGateway, Lease, at, run
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
+from txndb.releases.versions import Since
 from txndb.txn import coordinator, locking
 from txndb.txn.api import Lock
 from txndb.txn.commit import write_set
-from txndb.versions import Since
 
 FULL = api.Refused("53100", "the node's disk is full")
 WOUNDED = api.Wounded("its locks were lost")

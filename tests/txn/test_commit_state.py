@@ -10,11 +10,11 @@ import pytest
 from tests.support.txn.fakes import run
 from txndb.errors import InternalError, TxndbError
 from txndb.ranges import api
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.run import Request, run_seed
 from txndb.txn import state
 from txndb.txn.commit import write_set
 from txndb.txn.state import TRANSITIONS, CommitProtocol, CommitState, Phase
-from txndb.versions import BINARY_VERSION
 
 MANUAL = Path(__file__).parents[2] / "docs/architecture/transactions.md"
 

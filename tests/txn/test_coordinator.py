@@ -13,7 +13,7 @@ import pytest
 from tests.support.txn.fakes import FakeGateway, Lease, at, descriptor, run
 from txndb.clock import Clock
 from txndb.errors import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.sim.broken import without
 from txndb.txn.api import Lock

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from tests.support.txn.fakes import FakeGateway, run
-from txndb.limits import CHECKED_LOCKS_MAX
 from txndb.ranges import api
+from txndb.resources.limits import CHECKED_LOCKS_MAX
 from txndb.txn import held_locks
 from txndb.txn.coordinator import Transaction
 

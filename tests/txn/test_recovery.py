@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.txn.fakes import FakeGateway, at, descriptor, run
 from txndb.errors import UnavailableError
-from txndb.ids import AttemptId, RangeId, Timestamp
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn import recovery
 

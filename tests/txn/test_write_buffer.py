@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError, LimitError, TxndbError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget, MemoryScratch
+from txndb.memory.budget import MemoryBudget, MemoryScratch
+from txndb.resources.limits import NodeLimits
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.buffer.key_set import KeySet
 from txndb.txn.buffer.write_buffer import WriteBuffer

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from txndb.platform import HUNG_UP, INTERRUPTIBLE_S, READABLE, WINDOWS, WRITABLE, poll
+from txndb.host.platform import HUNG_UP, INTERRUPTIBLE_S, READABLE, WINDOWS, WRITABLE, poll
 
 T = TypeVar("T")
 

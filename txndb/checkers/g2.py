@@ -22,7 +22,7 @@ from txndb.checkers.elle.facts import show
 from txndb.checkers.elle.txns import freeze
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Anomaly, Verdict
-from txndb.limits import ELLE_EXAMPLES_MAX
+from txndb.resources.limits import ELLE_EXAMPLES_MAX
 
 
 def check(ops: Sequence[Op]) -> Verdict:

@@ -25,7 +25,7 @@ from txndb.checkers.elle.facts import show
 from txndb.checkers.elle.txns import Txn, freeze, transactions
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Anomaly, Verdict
-from txndb.limits import ELLE_EXAMPLES_MAX, LONG_FORK_PAIRS_MAX
+from txndb.resources.limits import ELLE_EXAMPLES_MAX, LONG_FORK_PAIRS_MAX
 
 
 class Read(msgspec.Struct, frozen=True):

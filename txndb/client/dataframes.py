@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import Load, Loaders, interval_parts, load_array, loader, precision_and_scale
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire.backend import Column
-from txndb.sqlstate import SqlState
 
 RawRows = list[list[bytes | None]]
 

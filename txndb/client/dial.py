@@ -12,15 +12,15 @@ import ssl
 from contextlib import ExitStack
 from typing import Final, Protocol
 
-from txndb import platform, silence
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
-from txndb.connection_strings import meets_session_attrs
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.host import platform, silence
+from txndb.text.connection_strings import meets_session_attrs
 from txndb.tls.tunnel import reason_of
 
 APPLICATION_NAME: Final = "txndb"

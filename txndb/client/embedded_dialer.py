@@ -15,7 +15,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
-from txndb import platform
 from txndb.client.errors import InterfaceError, from_node, lost
 from txndb.client.handover import HandedRows
 from txndb.client.target import Target
@@ -23,7 +22,8 @@ from txndb.client.transport import Transport
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.host import platform
 
 RELEASE_WAIT_S: Final = 5.0
 

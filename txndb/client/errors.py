@@ -7,7 +7,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 
 class Warning(Exception):

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.client.errors import InterfaceError
-from txndb.connection_strings import CHOICES, TLS_TEXT_KEYWORDS
-from txndb.platform import KEEPALIVE_IDLE
+from txndb.host.platform import KEEPALIVE_IDLE
+from txndb.text.connection_strings import CHOICES, TLS_TEXT_KEYWORDS
 
 TCP_OPTIONS: Final = {
     "keepalives_idle": KEEPALIVE_IDLE,

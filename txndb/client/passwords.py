@@ -9,8 +9,8 @@ from typing import Final
 
 from txndb.client.errors import InterfaceError, NotSupportedError, OperationalError
 from txndb.errors import SqlError
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire.passwords import NONCE_BYTES, PasswordExchange
-from txndb.sqlstate import SqlState
 
 ITERATIONS_MAX: Final = 2**31 - 1
 _ERROR_CLASSES: Final = {

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from txndb.client.errors import ProgrammingError
-from txndb.lexical import QUOTED_OR_COMMENT, WORD, Piece, find_pieces
+from txndb.text.lexical import QUOTED_OR_COMMENT, WORD, Piece, find_pieces
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 

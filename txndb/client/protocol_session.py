@@ -34,10 +34,10 @@ from txndb.client.target import Target, TargetName, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, RawResult, Wire
-from txndb.lexical import code_start, without_comments
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import NotificationResponse
-from txndb.sqlstate import SqlState
+from txndb.text.lexical import code_start, without_comments
 
 BATCH_ROWS: Final = 256
 """The number of parameter rows that `executemany` sends before it waits for the responses. The responses to one batch

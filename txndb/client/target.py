@@ -12,7 +12,7 @@ import msgspec
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, check_parameter
 from txndb.client.tls_options import TlsOptions
-from txndb.connection_strings import (
+from txndb.text.connection_strings import (
     PORT_MAX,
     POSTGRES_PORT,
     SCHEMES,

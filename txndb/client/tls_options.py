@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from txndb.client.errors import InterfaceError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.tls.client import ClientTls
 from txndb.tls.text import FileError, stamp
 from txndb.tls.tunnel import Tunnel, reason_of

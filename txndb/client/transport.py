@@ -10,8 +10,8 @@ import ssl
 from typing import Final, NamedTuple
 
 from txndb.client.tls_options import TlsOptions
+from txndb.host.platform import READABLE, poll
 from txndb.pgwire import frontend
-from txndb.platform import READABLE, poll
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
 
 _HANDSHAKE_BYTES: Final = 16384

@@ -20,7 +20,7 @@ from txndb.client.errors import DataError, NotSupportedError
 from txndb.client.loading import loader as loader
 from txndb.client.oids import ARRAY_OF
 from txndb.client.wrapped import Json, Multirange, Range
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 BYTEA_OID: Final = 17
 

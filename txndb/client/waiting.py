@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, TypeVar
 
-from txndb.platform import WINDOWS, poll
+from txndb.host.platform import WINDOWS, poll
 
 T = TypeVar("T")
 Steps = Coroutine[Any, Any, T]

@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
-from txndb import silence
 from txndb.client.errors import (
     Error,
     InterfaceError,
@@ -29,10 +28,11 @@ from txndb.client.errors import (
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter
+from txndb.errors.sqlstate import SqlState
+from txndb.host import silence
+from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.platform import READABLE, WRITABLE, poll, receive_now, send_now
-from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 256 * 1024

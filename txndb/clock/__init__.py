@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from txndb.clock.database_time import DatabaseTime
 from txndb.clock.source import TimeSource
-from txndb.ids import LOGICAL_BITS, LOGICAL_MASK, Timestamp
+from txndb.primitives.ids import LOGICAL_BITS, LOGICAL_MASK, Timestamp
 
 __all__ = ["Clock", "TimeSource"]
 

@@ -12,13 +12,13 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.errors import TxndbError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types import icu
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 ROUND_US: Final = 3_000_000
 """The pause between rounds while there is a mismatch or an unchecked index."""

@@ -1,4 +1,5 @@
-"""The behavior of a node whose cluster has an old version (`txndb.versions`), or whose store an old release wrote.
+"""The behavior of a node whose cluster has an old version (`txndb.releases.versions`), or whose store an old release
+wrote.
 
 This module imports nothing from its package, so that every part can use it. Old behavior that needs other parts is in
 the `compat` modules of `catalogleases`, `housekeeping` and `members`.
@@ -6,8 +7,8 @@ the `compat` modules of `catalogleases`, `housekeeping` and `members`.
 
 from __future__ import annotations
 
-from txndb.ids import Timestamp
-from txndb.versions import Since
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
 
 # -- clocks ------------------------------------------------------------------------------------------------
 

@@ -10,9 +10,10 @@ from typing import Final, NamedTuple, TypeVar
 
 from txndb.cluster.placement.tables import parse_column
 from txndb.cluster.role import NodeRole
-from txndb.datum import Datum
-from txndb.ids import NodeId
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import NodeId
 from txndb.ranges.contention import Conflict, ConflictCounts
+from txndb.releases.versions import Since
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID, TableDesc
@@ -21,7 +22,6 @@ from txndb.sql.catalog.virtual import INTERNAL, SessionInfo, VirtualTable
 from txndb.sql.session.statement_stats import Statements
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 T = TypeVar("T")
 _COUNTS: Final = "contention counts"

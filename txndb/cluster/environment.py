@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from txndb.clock import TimeSource
-from txndb.ids import NodeId
-from txndb.limits import NodeLimits
-from txndb.memory import Scratch
+from txndb.memory.budget import Scratch
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import NodeLimits
 from txndb.sql.backup.archive import Location
 from txndb.storage.disk import Disk
 from txndb.storage.versioned import VersionedEngine

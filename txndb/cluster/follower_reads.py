@@ -12,13 +12,13 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
+from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.stale import readable_ts
+from txndb.releases.versions import Since
 from txndb.txn.routing import raise_refused
 from txndb.txn.tracing import RANGES_READ
-from txndb.versions import Since
 
 PAST_US: Final = 2_000_000
 """A read counts as historical from this age on. A more recent timestamp is unlikely to be closed on any replica."""

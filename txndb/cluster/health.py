@@ -24,11 +24,11 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError, UnavailableError, sql_error
-from txndb.ids import NodeId
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import NodeId
 from txndb.raft import quorum
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.sqlstate import SqlState
 
 CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000

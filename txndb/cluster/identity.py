@@ -10,10 +10,10 @@ from txndb.cluster import compat
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import store_key
 from txndb.errors import CorruptionError, StoreError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
-from txndb.versions import BINARY_VERSION
 
 IDENTITY_KEY = store_key(b"identity")
 MEMBERS_KEY = store_key(b"members")

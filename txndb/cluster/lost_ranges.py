@@ -27,7 +27,7 @@ from msgspec import msgpack
 from txndb.cluster.housekeeping.garbage import ROWS_MAX
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.ids import AttemptId
+from txndb.primitives.ids import AttemptId
 from txndb.ranges import api, keys
 from txndb.ranges.command import GcCommand
 from txndb.ranges.replica import Replica

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from txndb.cluster.wire.messages import Member
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 TIER: Final = "txndb.machine"
 _PREFIX: Final = f"{TIER}="

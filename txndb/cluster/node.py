@@ -82,15 +82,16 @@ from txndb.errors import (
     TxndbError,
     UnavailableError,
 )
-from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
-from txndb.memory import MemoryBudget, MemoryKind
+from txndb.memory.budget import MemoryBudget, MemoryKind
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
-from txndb.scheduler import TENANT, Flow
+from txndb.releases.versions import Since
+from txndb.resources.scheduler import TENANT, Flow
 from txndb.sql.large_values import (
     CHARGED,
 )
@@ -104,7 +105,6 @@ from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.snapshots import SnapshotReads
 from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
-from txndb.versions import Since
 
 _FATAL_ERRORS = (InternalError, StoreError, CorruptionError)
 """Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""

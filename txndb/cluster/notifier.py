@@ -19,9 +19,9 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Notified, NotifyAgain
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 from txndb.sql.session.notifications import Notification, Notifications
-from txndb.versions import Since
 
 RETAINED_MAX: Final = 10_000
 RETAINED_BYTES: Final = 16 * 1024 * 1024

@@ -7,7 +7,10 @@ from collections.abc import Callable
 import msgspec
 
 from txndb.cluster.policy import Policy
-from txndb.limits import (
+from txndb.memory.budget import MemoryPlan
+from txndb.ranges.replica import Replica
+from txndb.releases.versions import BINARY_VERSION
+from txndb.resources.limits import (
     APPEND_BYTES_MAX,
     CATALOG_LEASE_US,
     ELECTION_MAX_US,
@@ -24,15 +27,12 @@ from txndb.limits import (
     OUTCOME_TTL_US,
     NodeLimits,
 )
-from txndb.memory import MemoryPlan
-from txndb.ranges.replica import Replica
-from txndb.versions import BINARY_VERSION
 
 
 class RaftOptions(msgspec.Struct, frozen=True):
     """Sizes and times of Raft and its log. The simulator makes them small, so that rare events occur in short runs.
-    Each is described with its default in `txndb.limits`. The election times and the heartbeat must be the same on every
-    node of a cluster (rule L3)."""
+    Each is described with its default in `txndb.resources.limits`. The election times and the heartbeat must be the
+    same on every node of a cluster (rule L3)."""
 
     compact_every_us: int = LOG_COMPACT_EVERY_US
     truncate_entries_min: int = LOG_TRUNCATE_ENTRIES_MIN

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from txndb.cluster.environment import Environment, OutgoingSocket
 from txndb.cluster.options import NodeOptions
-from txndb.connection_strings import SESSION_ATTRS_PARAMETERS, meets_session_attrs
 from txndb.errors import ProtocolError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.passwords import NONCE_BYTES, PasswordExchange
@@ -22,7 +22,7 @@ from txndb.pgwire.replication import Keepalive, StatusUpdate, parse_publisher_me
 from txndb.sql.subscriptions.connection import PublisherError, StreamHandler, TextRow
 from txndb.sql.subscriptions.conninfo import Address, Conninfo
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sqlstate import SqlState
+from txndb.text.connection_strings import SESSION_ATTRS_PARAMETERS, meets_session_attrs
 
 LOGIN_MESSAGE_BYTES_MAX: Final = 64 * 1024
 RESULT_BYTES_MAX: Final = 16 * 1024 * 1024

@@ -10,8 +10,8 @@ import enum
 import msgspec
 
 from txndb.encoding.keys import TABLES, decode_element, table_prefix
-from txndb.ids import NodeId
-from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 LocalityConstraints = tuple[str, ...]
 """Locality constraints, each `+key=value` (required) or `-key=value` (prohibited)."""

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import ProbeEnvelope
-from txndb.ids import NodeId, RangeId
+from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges.descriptor import node_of
 
 

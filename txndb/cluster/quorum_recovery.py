@@ -24,8 +24,7 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.encoding.keys import META, META_END, TABLES
 from txndb.errors import StoreError
-from txndb.ids import NodeId, RangeId, Timestamp
-from txndb.limits import APPLY_BYTES_MAX
+from txndb.primitives.ids import NodeId, RangeId, Timestamp
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges import keys
@@ -38,6 +37,8 @@ from txndb.ranges.state import (
     delete_records,
     delete_state,
 )
+from txndb.releases.versions import Since
+from txndb.resources.limits import APPLY_BYTES_MAX
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
 from txndb.sql.ddl.lost_data import has_keys_in
@@ -45,7 +46,6 @@ from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
 from txndb.txn.routing import decode_descriptor
-from txndb.versions import Since
 
 LEAP: Final = 1_000_000
 SEQUENCES_LEFT_OUT: Final = 16

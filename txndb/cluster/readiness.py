@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.wire.messages import Member
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 OPENING: Final = (
     "it is opening its data directory and replaying its log. Wait, because a restart begins that again"

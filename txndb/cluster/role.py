@@ -17,8 +17,8 @@ from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Item, Member
 from txndb.cluster.wire.routes import Routes
-from txndb.ids import NodeId
-from txndb.scheduler import Scheduler
+from txndb.primitives.ids import NodeId
+from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.txn.api import KV
 from txndb.txn.attempt import Attempt

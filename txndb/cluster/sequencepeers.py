@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sql.executor.sequence_cache import BlockQuestion, BlockUse, SequenceCache
 
 SUBJECT: Final = "sequence blocks"

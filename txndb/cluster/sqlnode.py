@@ -26,7 +26,8 @@ from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
@@ -55,7 +56,6 @@ from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
-from txndb.versions import Since
 
 RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200

@@ -6,13 +6,13 @@ from typing import Final, TypeVar
 
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.statistics.refresh import Refresher
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 T = TypeVar("T")
 _STORED: Final = "statistics stored"

@@ -9,7 +9,7 @@ import asyncio
 
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import YieldRefusal, YieldRequest
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.txn import yielding
 
 

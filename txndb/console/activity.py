@@ -11,7 +11,7 @@ from txndb.console.markup import Html, state, table, tag
 from txndb.console.peers import ask_all
 from txndb.console.query import ROWS, Query
 from txndb.console.units import duration, size
-from txndb.memory import MemoryKind
+from txndb.memory.budget import MemoryKind
 
 _LOG: Final = "console log"
 _WORKING_KINDS: Final = tuple(MemoryKind)

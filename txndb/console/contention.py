@@ -12,8 +12,8 @@ from txndb.console.peers import Answers, members_of, reachable
 from txndb.console.query import Query
 from txndb.console.units import duration
 from txndb.ranges.contention import ConflictCounts
+from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementKey
-from txndb.versions import Since
 
 _PAIRS_PER_PAGE: Final = 25
 _ORDERS: Final[dict[str, Callable[[ConflictCounts], int]]] = {

@@ -14,7 +14,7 @@ from txndb.console.markup import Html, progress_bar, share_bar, state, table, ta
 from txndb.console.query import Query
 from txndb.console.units import size
 from txndb.encoding.keys import TABLES, prefix_end, table_prefix
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog

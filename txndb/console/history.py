@@ -21,7 +21,7 @@ import msgspec
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
 from txndb.console.peers import reachable
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sql.session.statement_stats import BOUNDS_US
 from txndb.txn.gather import gather
 

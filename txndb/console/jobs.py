@@ -9,8 +9,8 @@ from txndb.console.background import BackgroundRead
 from txndb.console.markup import Html, progress_bar, state, table, tag
 from txndb.console.query import ROWS, Query
 from txndb.console.units import duration, size, utc
+from txndb.releases.versions import Since
 from txndb.sql.jobs.records import FINISHED_KEPT_US, JobRecord, Status, read_jobs
-from txndb.versions import Since
 
 _STALE_US: Final = 5_000_000
 _DAY_US: Final = 24 * 3600 * 1_000_000

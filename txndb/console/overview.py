@@ -18,7 +18,7 @@ from txndb.console.markup import Html, state, table, tag
 from txndb.console.peers import Answers, ask_all
 from txndb.console.query import Query
 from txndb.console.units import BYTES, MICROSECONDS, Units, age, counted, duration, figure, size
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 _REPORT: Final = "console overview"
 _WINDOWS: Final = {"5m": ("5 min", 300, 5), "15m": ("15 min", 900, 10), "1h": ("1 hour", 3600, 30)}

@@ -13,9 +13,9 @@ from txndb.cluster.node import Node
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.wire.messages import Member
 from txndb.console.markup import Html, tag
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 T = TypeVar("T")
 _NAMED_MAX: Final = 8

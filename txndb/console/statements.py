@@ -16,7 +16,7 @@ from txndb.console.peers import ask_all
 from txndb.console.query import Query
 from txndb.console.units import duration
 from txndb.console.waterfall import SPANS_SHOWN, trace_drawing
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Style, plan_lines

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.rows import part_decoder
+from txndb.primitives.datum import Datum
 
 OBJECT_BYTES: Final = 40
 """The approximate memory size of a number and its pointer. A string takes twice this, plus its characters."""

@@ -48,9 +48,9 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from txndb.datum import Datum
 from txndb.encoding.generated import define
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import TIMESTAMP_MAX
 
 KINDS: Final = ("bool", "int", "float", "decimal", "str", "bytes", "uuid")
 

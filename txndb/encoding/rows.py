@@ -21,10 +21,10 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray, Interval, with_bounds
 from txndb.errors import CorruptionError
+from txndb.primitives.datum import Datum
 
 SKIPPED_MIN: Final = 16
 """The number of small columns that must be skipped before partial decoding is faster than decoding the whole row."""

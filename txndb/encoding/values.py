@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 
 
 class Interval(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -20,8 +20,6 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb import limits
-from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.pgwire.framing import (
     Decoder,
@@ -40,6 +38,8 @@ from txndb.pgwire.framing import (
     zstring,
 )
 from txndb.pgwire.frontend import CopyData, CopyDone
+from txndb.primitives.datum import Datum
+from txndb.resources import limits
 
 Encoder = Callable[[Datum], bytes]
 RowsEncoder = Callable[[Iterable[Sequence[Datum]]], bytes]

@@ -6,7 +6,7 @@ type byte.
 
 Invariants:
 1. At most one incomplete message is buffered between two calls of `feed`, and never one that exceeds the length limit
-   of its type. So the limits in `txndb.limits` bound the memory use, whatever the peer sends.
+   of its type. So the limits in `txndb.resources.limits` bound the memory use, whatever the peer sends.
 2. A message whose body cannot be parsed is returned as a non-fatal `Malformed`, and parsing continues with the next
    message. The same holds for an oversized message from an authenticated peer, whose bytes are dropped as they arrive.
    After an invalid length or type, the next message cannot be located: `feed` returns one fatal `Malformed`, and
@@ -28,7 +28,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from txndb.errors import ProtocolError, TxndbError, sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 _unpack_header = struct.Struct("!BI").unpack_from
 unpack_u32 = struct.Struct("!I").unpack_from

@@ -20,7 +20,6 @@ from typing import Final
 
 import msgspec
 
-from txndb import limits
 from txndb.errors import ProtocolError
 from txndb.pgwire.framing import (
     Decoder,
@@ -39,6 +38,7 @@ from txndb.pgwire.framing import (
     unpack_u32,
     zstring,
 )
+from txndb.resources import limits
 
 PROTOCOL_3_0: Final = 196608
 CANCEL_CODE: Final = 80877102

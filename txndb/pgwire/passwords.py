@@ -8,8 +8,8 @@ from base64 import b64decode, b64encode
 from typing import Final
 
 from txndb.errors import SqlError, sql_error
-from txndb.saslprep import saslprep
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.text.saslprep import saslprep
 
 NONCE_BYTES: Final = 18
 

@@ -89,8 +89,7 @@ from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from txndb.errors import CorruptionError, InternalError
-from txndb.ids import ReplicaId
-from txndb.limits import APPLY_ENTRIES_MAX
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import quorum
 from txndb.raft.progress import Progress, State
 from txndb.raft.types import (
@@ -124,6 +123,7 @@ from txndb.raft.types import (
     Vote,
     VoteResponse,
 )
+from txndb.resources.limits import APPLY_ENTRIES_MAX
 
 MESSAGES_MAX = 4096
 """The maximum number of queued replies. Further ones are dropped, as a network might drop them."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 
 
 class State(IntEnum):

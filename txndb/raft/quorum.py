@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft.types import Config
 
 

@@ -12,10 +12,10 @@ from typing import Annotated, Protocol
 
 import msgspec
 
-from txndb import limits
 from txndb.errors import CorruptionError, ProtocolError, TxndbError, UnavailableError
-from txndb.ids import ReplicaId
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import ReplicaId
+from txndb.resources import limits
 
 NO_REPLICA = ReplicaId(0)
 NEVER_US = 1 << 62

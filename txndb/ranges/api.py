@@ -21,10 +21,10 @@ from typing import Annotated, Final
 
 import msgspec
 
-from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
-from txndb.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.sqlstate import SqlState
+from txndb.resources.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.storage.changes import Change, Resume
 from txndb.storage.history import Period
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.api import Settlement, TxnMeta, Write
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage.engine import Op

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.raft.types import Config
 from txndb.ranges import api
 from txndb.ranges.command import IngestCommand

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import AttemptId
+from txndb.primitives.ids import AttemptId
 from txndb.ranges.api import Probe, TxnMeta
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.outputs import Outbox, SendProbe

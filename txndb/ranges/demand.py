@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 REQUESTS_MIN: Final = 20
 """A period with fewer requests than this is idle, and says nothing about where the clients are."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import Config
 
 SEQUENCE_BITS = 20

@@ -17,7 +17,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from txndb.ids import Timestamp, Token
+from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges.api import TxnMeta, YieldPolicy
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import EntryState, LockEntry

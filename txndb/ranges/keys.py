@@ -12,7 +12,7 @@ from txndb.encoding.keys import (
     range_key,
     store_key,
 )
-from txndb.ids import AttemptId, RangeId, ReplicaId
+from txndb.primitives.ids import AttemptId, RangeId, ReplicaId
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 
 __all__ = ["prefix_end"]

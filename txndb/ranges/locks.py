@@ -41,8 +41,7 @@ from typing import Final
 
 from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
-from txndb.ids import RangeId, Timestamp, Token
-from txndb.limits import LOCK_WAITERS_MAX
+from txndb.primitives.ids import RangeId, Timestamp, Token
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, YieldPolicy
 from txndb.ranges.contention import Conflict, LockOrigins
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
@@ -50,6 +49,7 @@ from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
 from txndb.ranges.pointlocks import PointLocks
 from txndb.ranges.spans import HeldSpans
+from txndb.resources.limits import LOCK_WAITERS_MAX
 
 WOUND_CAUSES_MAX = 1024
 LISTED_WAITERS_MAX = 64

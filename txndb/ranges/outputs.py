@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import NamedTuple
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import Conflict
 from txndb.ranges.descriptor import RangeDescriptor

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import AttemptId, RangeId
+from txndb.primitives.ids import AttemptId, RangeId
 
 RANGES_MAX: Final = 2
 AWAITED_RANGES_MAX: Final = 3

@@ -20,8 +20,8 @@ from collections import OrderedDict
 import msgspec
 
 from txndb.encoding.columns import DecodedColumns
-from txndb.ids import Timestamp
-from txndb.limits import PAGE_CACHE_BYTES_MIN
+from txndb.primitives.ids import Timestamp
+from txndb.resources.limits import PAGE_CACHE_BYTES_MIN
 
 
 class Page(msgspec.Struct, eq=False):

@@ -14,7 +14,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from txndb.ids import AttemptId
+from txndb.primitives.ids import AttemptId
 from txndb.ranges.api import YieldPolicy
 from txndb.ranges.locks import LockEntry, LockRequest, LockTable, Waiter
 from txndb.ranges.outputs import AskToYield, Outbox

@@ -14,11 +14,11 @@ from txndb.clock import Clock
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import count_rows, join_rows, rows_apart
 from txndb.errors import SqlError
-from txndb.ids import Timestamp
-from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.pages import Page, PageLru
 from txndb.ranges.state import RangeState
+from txndb.resources.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
 from txndb.storage import history, mvcc
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 

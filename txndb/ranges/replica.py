@@ -19,8 +19,7 @@ from collections.abc import Callable, Collection, Sequence
 from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META, STATISTICS
 from txndb.errors import DiskFullError, InternalError
-from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
-from txndb.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
@@ -56,6 +55,7 @@ from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
+from txndb.resources.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""

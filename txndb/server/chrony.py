@@ -17,7 +17,7 @@ import time
 import weakref
 from typing import Final, NamedTuple
 
-from txndb.platform import monotonic_ns
+from txndb.host.platform import monotonic_ns
 
 DEFAULT_ADDRESS: Final = ("127.0.0.1", 323)
 REFERENCE_ERROR_US: Final = 1_000

@@ -36,7 +36,7 @@ def fail(message: str, exit_code: int) -> NoReturn:
 def require_node_platform() -> None:
     """Exit with an error message if this platform cannot run a node. Call it before importing a node's modules."""
     from txndb.errors import StoreError
-    from txndb.platform import check_nodes_can_run
+    from txndb.host.platform import check_nodes_can_run
 
     try:
         check_nodes_can_run()

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
-from txndb import platform
 from txndb.errors import ColumnarError
+from txndb.host import platform
 from txndb.server.disk.io import ThreadIo
 
 T = TypeVar("T")

@@ -27,10 +27,10 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from txndb import platform
 from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, StoreError, UnavailableError
-from txndb.ids import NodeId
+from txndb.host import platform
+from txndb.primitives.ids import NodeId
 from txndb.server.config import parse_size
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.machinedir import MachineDir

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any, Final
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryPlan, Scratch
+from txndb.memory.budget import MemoryPlan, Scratch
+from txndb.resources.limits import NodeLimits
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location

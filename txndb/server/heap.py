@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from txndb.platform import heap_trimmer, resident_bytes
+from txndb.host.platform import heap_trimmer, resident_bytes
 
 CHECK_INTERVAL_S: Final = 1.0
 TRIM_INTERVAL_S: Final = 20.0

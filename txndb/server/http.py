@@ -30,9 +30,9 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from txndb.cluster.metric_labels import split_labels
 from txndb.console.console import PAGES, Console, path_of
 from txndb.console.markup import asset
-from txndb.ids import NodeId
-from txndb.limits import HTTP_CONNECTIONS_MAX
-from txndb.platform import resident_bytes
+from txndb.host.platform import resident_bytes
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import HTTP_CONNECTIONS_MAX
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin

@@ -35,7 +35,8 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
-from txndb.platform import host_id
+from txndb.host.platform import host_id
+from txndb.releases.versions import RELEASE
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
@@ -45,7 +46,6 @@ from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.resources import default_memory_bytes, plan_memory
 from txndb.server.timesource import make_time_source
-from txndb.versions import RELEASE
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
@@ -268,7 +268,7 @@ class NodeProcess:
     async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions, RaftOptions
-        from txndb.versions import BINARY_VERSION
+        from txndb.releases.versions import BINARY_VERSION
 
         config = self.config
         options = NodeOptions(

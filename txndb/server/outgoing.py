@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Mapping
 from typing import Final
 
-from txndb import silence
+from txndb.host import silence
 from txndb.tls.client import ClientTls
 from txndb.tls.text import FileError
 from txndb.tls.tunnel import Tunnel, reason_of

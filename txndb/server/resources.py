@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from txndb import platform
-from txndb.limits import LOG_CACHE_BYTES_MAX, PAGE_CACHE_BYTES_MIN, NodeLimits
-from txndb.memory import MemoryPlan
+from txndb.host import platform
+from txndb.memory.budget import MemoryPlan
+from txndb.resources.limits import LOG_CACHE_BYTES_MAX, PAGE_CACHE_BYTES_MIN, NodeLimits
 from txndb.server.config import ConfigError
 
 MB: Final = 1024 * 1024

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.node import Node
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.server.pg.listener import PgServer
 from txndb.txn.gather import gather
 

@@ -32,7 +32,7 @@ import msgspec
 from txndb.cluster.machines import TIER
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError
-from txndb.platform import usable_cores
+from txndb.host.platform import usable_cores
 from txndb.server.config import ConfigError, Listener, ServerConfig
 from txndb.server.disk.datadir import DataDir, read_addresses, write_atomically
 from txndb.server.disk.machinedir import MachineDir

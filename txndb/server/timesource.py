@@ -24,8 +24,8 @@ from typing import Final
 
 from txndb.clock.source import ErrorSource, TimeSource
 from txndb.errors import StoreError
-from txndb.ids import TIMESTAMP_MAX, physical_us
-from txndb.platform import LINUX, UNBOUNDED_US, KernelClock, monotonic_ns
+from txndb.host.platform import LINUX, UNBOUNDED_US, KernelClock, monotonic_ns
+from txndb.primitives.ids import TIMESTAMP_MAX, physical_us
 from txndb.server.chrony import DEFAULT_ADDRESS, REFERENCE_ERROR_US, Chronyd
 
 SLEW_PPM: Final = 0 if LINUX else 5_000

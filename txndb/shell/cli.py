@@ -6,11 +6,11 @@ from typing import Final
 
 import click
 
-from txndb.platform import use_utf8_for_pipes
+from txndb.host.platform import use_utf8_for_pipes
+from txndb.releases.versions import RELEASE
 from txndb.server.cli import COMMANDS as SERVER
 from txndb.server.cli import require_node_platform
 from txndb.server.lazygroup import Commands, LazyGroup
-from txndb.versions import RELEASE
 
 _COMMANDS: Final[Commands] = {
     "start": SERVER["start"],

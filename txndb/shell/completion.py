@@ -11,13 +11,13 @@ from prompt_toolkit.completion import CompleteEvent, Completer, Completion, Path
 from prompt_toolkit.document import Document
 
 from txndb.client import Error
-from txndb.lexical import IN_WORD, QUOTED_IDENTIFIER, QUOTED_OR_COMMENT, find_pieces
 from txndb.shell.commands import COMMANDS
 from txndb.shell.display import CHOICES
 from txndb.shell.names import Names, Table
 from txndb.shell.output import PrintOptions
 from txndb.shell.runner import Runner
 from txndb.shell.statements import cut, pieces, split_command
+from txndb.text.lexical import IN_WORD, QUOTED_IDENTIFIER, QUOTED_OR_COMMENT, find_pieces
 
 _STATEMENTS: Final = """ALTER ANALYZE BACKUP BEGIN CALL CANCEL COMMENT COMMIT COPY CREATE DELETE DROP EXPLAIN INSERT
 LISTEN MERGE NOTIFY PAUSE RESET RESTORE RESUME ROLLBACK SAVEPOINT SELECT SET SHOW TRUNCATE UPDATE VACUUM VALUES WITH"""

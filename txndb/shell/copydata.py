@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import IO, Final
 
 from txndb.client import DataError
-from txndb.lexical import without_comments
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.text.lexical import without_comments
 
 _PIECE_BYTES: Final = 64 * 1024
 _MARKS: Final = (

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from txndb.client import Connection, DataError
-from txndb.lexical import without_comments
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.arguments import unquoted
-from txndb.sqlstate import SqlState
+from txndb.text.lexical import without_comments
 
 _SAMPLE_BYTES: Final = 64 * 1024
 _SAMPLE_ROWS: Final = 20

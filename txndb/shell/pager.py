@@ -10,7 +10,7 @@ from typing import Final
 
 from prompt_toolkit.utils import get_cwidth
 
-from txndb.platform import WINDOWS
+from txndb.host.platform import WINDOWS
 
 _NOT_STARTED: Final = (1, 9009) if WINDOWS else (126, 127)
 """The exit codes with which the system's shell reports that it could not run a command."""

@@ -10,9 +10,9 @@ from functools import partial
 import click
 
 from txndb.client import Connection, InterfaceError, connect
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.arguments import CommandError
 from txndb.shell.script import decoded
-from txndb.sqlstate import SqlState
 
 
 def log_in(target: str, *, autocommit: bool = True) -> Connection:

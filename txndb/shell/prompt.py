@@ -15,10 +15,10 @@ from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.lexers import PygmentsLexer
 from pygments.lexers.sql import PostgresLexer
 
-from txndb.lexical import without_comments
 from txndb.shell.completion import SqlCompleter
 from txndb.shell.runner import Failed, Quit, Runner
 from txndb.shell.statements import bare_command, cut, is_blank, split_command
+from txndb.text.lexical import without_comments
 
 _MARKS: Final = {"I": "", "T": "*", "E": "!"}
 _SECRET: Final = re.compile(

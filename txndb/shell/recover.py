@@ -13,7 +13,7 @@ import click
 
 from txndb.encoding.keys import KEY_MAX, TABLES, decode_table_prefix, encode_int
 from txndb.errors import StoreError, TxndbError
-from txndb.ids import NodeId, physical_us
+from txndb.primitives.ids import NodeId, physical_us
 from txndb.server.cli import fail, require_node_platform
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Final
 
 from txndb.client import Connection, Cursor, DataError, Error
-from txndb.lexical import code_start
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.arguments import CommandError, substitute, switch
 from txndb.shell.copydata import file_data
 from txndb.shell.delimiters import DataSample
@@ -29,7 +29,7 @@ from txndb.shell.statements import (
     spans,
     split_command,
 )
-from txndb.sqlstate import SqlState
+from txndb.text.lexical import code_start
 
 _INCLUDES_MAX: Final = 16
 _CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.lexical import QUOTED_OR_COMMENT, WORD, Piece, code_start, find_pieces
+from txndb.text.lexical import QUOTED_OR_COMMENT, WORD, Piece, code_start, find_pieces
 
 VARIABLE: Final = r""":(?:\w+|'\w+'|"\w+")"""
 _PIECE: Final = re.compile(

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from txndb.errors import StoreError, TxndbError
-from txndb.ids import TIMESTAMP_MAX, physical_us
-from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_US
+from txndb.primitives.ids import TIMESTAMP_MAX, physical_us
+from txndb.resources.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_US
 from txndb.server.cli import fail, require_node_platform
 
 if TYPE_CHECKING:

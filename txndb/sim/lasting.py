@@ -17,12 +17,12 @@ import msgspec
 from txndb.errors import SnapshotTooOldError, TxndbError
 from txndb.raft import quorum
 from txndb.ranges.descriptor import node_of
+from txndb.releases.versions import Since
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis.links import both
 from txndb.sim.nemesis.scene import Scene
-from txndb.versions import Since
 
 SERVE_US: Final = 5_000_000
 SHARE: Final = 0.25

@@ -18,13 +18,13 @@ import msgspec
 
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
-from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
+from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.clients import ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.seeds import derive
-from txndb.versions import BINARY_VERSION, Since
 
 CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"

@@ -12,9 +12,9 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final, cast
 
-from txndb import scheduler
 from txndb.errors import OverloadedError
-from txndb.scheduler import Scheduler, Share, Tenant
+from txndb.resources import scheduler
+from txndb.resources.scheduler import Scheduler, Share, Tenant
 from txndb.sim.broken.variants import Variant
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive

@@ -11,7 +11,7 @@ from typing import Final
 
 from txndb.cluster.catalogleases.installer import Installer
 from txndb.cluster.catalogleases.rows import LeaseRow
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 
 _DELAY_S: Final = 0.3

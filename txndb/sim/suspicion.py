@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.housekeeping.background import BackgroundTasks
-from txndb.ids import AttemptId
+from txndb.primitives.ids import AttemptId
 from txndb.sim.broken.variants import Variant
 
 _tick = BackgroundTasks._tick

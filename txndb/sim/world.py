@@ -42,7 +42,8 @@ from txndb.errors import (
     TxndbError,
     UnavailableError,
 )
-from txndb.limits import REPLICATION_FACTOR
+from txndb.releases.versions import Since
+from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
 from txndb.sim.broken import without
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
@@ -64,7 +65,6 @@ from txndb.sim.trace import Trace
 from txndb.sim.versions import version_ahead
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
-from txndb.versions import Since
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
 

@@ -24,7 +24,7 @@ from typing import Any, TypeVar, cast
 from greenlet import getcurrent, greenlet
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.resources.limits import STATEMENT_TURN_STEPS
 
 T = TypeVar("T")
 G = TypeVar("G", bound=greenlet)

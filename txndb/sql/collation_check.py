@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import best_effort
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.key_versions import (
     has_collated_keys,
@@ -27,7 +28,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 SAMPLE_WAIT_S: Final = 5.0
 """The longest that a login waits for samples of index keys to be checked. It is limited because a range may have no

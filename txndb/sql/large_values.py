@@ -19,8 +19,8 @@ from itertools import chain, islice
 from sys import getsizeof
 from typing import Any, AnyStr, Final, TypeVar, cast
 
-from txndb.limits import STATEMENT_TURN_STEPS
-from txndb.memory import SMALL_BYTES, MemoryKind, Reservation
+from txndb.memory.budget import SMALL_BYTES, MemoryKind, Reservation
+from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import CannotWaitError, is_bridged, yield_point
 
 T = TypeVar("T")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
@@ -20,7 +21,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
 from txndb.sql.session.temporary import orphaned_schemas
 from txndb.sql.session.tenants import assign_tenant
-from txndb.sqlstate import SqlState
 
 
 async def open_session(

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from txndb.encoding.keys import data_key, data_span, decode_data_key
-from txndb.ids import TIMESTAMP_MAX
-from txndb.limits import SCAN_PAGE_BYTES_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.storage import history
 from txndb.storage.mvcc import decode_value
 from txndb.storage.versioned import VersionedEngine, stamp_of

@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import data_key, data_span
-from txndb.ids import TIMESTAMP_MAX
-from txndb.limits import SCAN_PAGE_BYTES_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.storage.engine import Reader
 from txndb.storage.mvcc import WALK_MAX, decode_value, user_key
 

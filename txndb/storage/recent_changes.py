@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from txndb.encoding.keys import data_span, index_span_of
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.dispatcher import WriteDispatcher
 from txndb.storage.engine import PUT, Op
 

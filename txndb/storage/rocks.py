@@ -51,7 +51,7 @@ from rocksdict import (
 from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
-from txndb.platform import flush_drive_cache
+from txndb.host.platform import flush_drive_cache
 from txndb.storage.engine import DELETE, PUT, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
 from txndb.storage.rocks_space import SpaceReclaimer

@@ -15,8 +15,8 @@ from typing import Final
 
 from rocksdict import Env
 
-from txndb import platform
 from txndb.errors import StoreError
+from txndb.host import platform
 
 STOP_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.001

@@ -29,7 +29,7 @@ from typing import Final
 
 from txndb.encoding.keys import DATA, LIVE, is_transient_version, prefix_end, store_key
 from txndb.errors import InternalError
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.storage.deletions import RecentDeletions
 from txndb.storage.dispatcher import WriteDispatcher
 from txndb.storage.engine import DELETE, PUT, Cursor, Engine, Op, Pair, WriteBatch

@@ -22,12 +22,12 @@ from typing import Any, Final, cast
 
 from txndb.client.errors import lost
 from txndb.client.wire import Wire
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.loop import VirtualLoop
-from txndb.sqlstate import SqlState
 from txndb.tools.retryfilter import RetryFilter
 
 WIRE_US: Final = 60

@@ -34,6 +34,7 @@ from txndb.client.protocol_session import ConnectOptions, ProtocolSession
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.host import Machinery, SimHost
@@ -43,7 +44,6 @@ from txndb.sim.machine.network import Network, NetworkOptions
 from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
-from txndb.sqlstate import SqlState
 from txndb.testing.link import Link, SimulatedWire
 from txndb.tools.retryfilter import FailurePlan, RetryFilter
 

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from txndb import platform
+from txndb.host import platform
 from txndb.tls.files import CertificateChain, as_pem
 from txndb.tls.text import FileError
 from txndb.tls.tunnel import NODE_NAME

@@ -9,8 +9,8 @@ import stat
 from pathlib import Path
 
 from txndb.errors import StoreError
-from txndb.platform import HAS_FILE_MODES
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.host.platform import HAS_FILE_MODES
 
 
 class FileError(StoreError, sqlstate=SqlState.CONFIG_FILE_ERROR):

@@ -27,7 +27,7 @@ import msgspec
 
 from txndb.client import Error
 from txndb.errors import SqlError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.tools.bench_client import Client, StatementError, create, fill, open_connection
 from txndb.tools.connections import BenchConnection
 from txndb.tools.tpcc.inputs import Scale

@@ -9,7 +9,7 @@ import sys
 
 import click
 
-from txndb import platform
+from txndb.host import platform
 from txndb.server.cli import fail, require_node_platform
 
 

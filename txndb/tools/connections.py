@@ -15,8 +15,8 @@ from txndb.client.dial import TcpDialer
 from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
 from txndb.client.wire import RawResult, chunks_of
-from txndb.connection_strings import parse_keyword_string
 from txndb.pgwire import frontend
+from txndb.text.connection_strings import parse_keyword_string
 
 _RUN: Final = frontend.execute("") + frontend.SYNC
 _ENVIRONMENT: Final = {

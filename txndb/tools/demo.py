@@ -30,8 +30,8 @@ from txndb import aio
 from txndb.aio import Connection
 from txndb.client import Error, InterfaceError, OperationalError
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.server.peers.rpc import RpcClient
-from txndb.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
 ACCOUNTS: Final = 1000

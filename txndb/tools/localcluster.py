@@ -27,7 +27,7 @@ from urllib.request import urlopen
 import msgspec
 
 from txndb.errors import StoreError
-from txndb.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
+from txndb.resources.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
 from txndb.server.main import ReadyInfo
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final, TypeVar, cast
 
-from txndb.platform import owns_socket, socket_inode
+from txndb.host.platform import owns_socket, socket_inode
 from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
 Link = tuple[int, int]

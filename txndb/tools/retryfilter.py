@@ -32,9 +32,9 @@ from typing import Final
 
 import msgspec
 
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
-from txndb.sqlstate import SqlState
 
 _LENGTH: Final = struct.Struct("!I")
 _READY: Final = ord("Z")

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from txndb.clock import Clock
-from txndb.ids import Timestamp
-from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Values, WaitPolicy, YieldPolicy
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
+from txndb.releases.versions import Since
+from txndb.resources.limits import DEADLOCK_TIMEOUT_US, NodeLimits
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
-from txndb.versions import Since
 
 KeyValue = tuple[bytes, bytes]
 Span = tuple[bytes, bytes]

@@ -9,11 +9,11 @@ import asyncio
 from typing import TypeVar
 
 from txndb.errors import InternalError, RetryError
-from txndb.ids import TIMESTAMP_MAX, Timestamp
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget, Reservation
+from txndb.memory.budget import MemoryBudget, Reservation
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import Conflict
+from txndb.resources.limits import NodeLimits
 from txndb.txn.api import LockWaits, ReaderLease, Validity
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.dispatch import unexpected_response

@@ -1,4 +1,4 @@
-"""The behavior of a gateway while its cluster has an old version (`txndb.versions`)."""
+"""The behavior of a gateway while its cluster has an old version (`txndb.releases.versions`)."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.ids import AttemptId, Timestamp, Token
+from txndb.primitives.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.compat import FREE_ONLY
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.releases.versions import Since
 from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.footprint import NO_TOKEN, LockFootprint
 from txndb.txn.gateway import Gateway
-from txndb.versions import Since
 
 LockRequest = api.Get | api.Scan | api.LockSpan
 _SHORTEST_WAIT_US: Final = 1

@@ -21,8 +21,9 @@ from typing import Any
 
 from txndb.clock import Clock
 from txndb.errors import LockTimeoutError
-from txndb.ids import AttemptId, Timestamp, make_timestamp
+from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
+from txndb.releases.versions import Since
 from txndb.txn import compat, held_locks, optimistic_scan, skip_locked, unlocking, yielding
 from txndb.txn.api import (
     Claim,
@@ -46,7 +47,6 @@ from txndb.txn.scanning import LockingReader
 from txndb.txn.snapshots import UnlockedRead
 from txndb.txn.state import Phase
 from txndb.txn.upgrades import UpgradeTracker
-from txndb.versions import Since
 
 
 def _new_age(clock: Clock, start: Timestamp) -> Timestamp:

@@ -13,10 +13,10 @@ from operator import itemgetter
 from typing import TypeVar
 
 from txndb.errors import UnavailableError
-from txndb.ids import RangeId, Token
-from txndb.limits import CHECKED_LOCKS_MAX
+from txndb.primitives.ids import RangeId, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.resources.limits import CHECKED_LOCKS_MAX
 from txndb.txn.api import Span
 from txndb.txn.footprint import LockedSpan
 from txndb.txn.gather import gather

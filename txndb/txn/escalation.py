@@ -16,17 +16,17 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from txndb.encoding.keys import index_span_of
-from txndb.memory import MemoryBudget, MemoryKind
+from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
+from txndb.releases.versions import Since
 from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_and_send, split_locks
 from txndb.txn.footprint import NO_TOKEN, LockedSpan, LockFootprint
 from txndb.txn.gateway import Gateway
 from txndb.txn.routing import Sender
-from txndb.versions import Since
 
 LOCK_MEMORY_BYTES: Final = 256
 """The memory of one record in a footprint, with its part of the lock at the leaseholder."""

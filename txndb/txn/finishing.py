@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import TxndbError, UnavailableError, log_if_internal
-from txndb.ids import AttemptId, RangeId, Timestamp
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn.gather import gather
 from txndb.txn.recovery import SpanPair, flatten

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 from weakref import WeakSet
 
 from txndb.encoding.keys import index_span_of
-from txndb.ids import RangeId, Token
+from txndb.primitives.ids import RangeId, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE

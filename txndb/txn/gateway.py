@@ -8,10 +8,10 @@ from typing import Any, Protocol
 
 from txndb.clock import Clock
 from txndb.errors import UnavailableError
-from txndb.ids import AttemptId, NodeId, Timestamp, make_attempt_id
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.primitives.ids import AttemptId, NodeId, Timestamp, make_attempt_id
 from txndb.ranges.contention import ContentionLog
+from txndb.resources.limits import NodeLimits
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.finishing import Finisher

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from txndb.errors import UnavailableError
-from txndb.ids import Timestamp
-from txndb.limits import CHECKED_LOCKS_MAX
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.resources.limits import CHECKED_LOCKS_MAX
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import always, split_and_send, split_locks, unless_moved
 from txndb.txn.footprint import NO_TOKEN, LockedSpan

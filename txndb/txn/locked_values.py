@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 
 BYTES_MAX: Final = 256 * 1024
 VALUE_BYTES_MAX: Final = 8 * 1024

@@ -12,11 +12,12 @@ from itertools import repeat
 from typing import Final
 
 from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, TxndbError, UnavailableError
-from txndb.ids import Timestamp, Token
-from txndb.limits import GET_KEYS_MAX
+from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of, without_existence_keys
+from txndb.releases.versions import Since
+from txndb.resources.limits import GET_KEYS_MAX
 from txndb.txn import compat, yielding
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
@@ -25,7 +26,6 @@ from txndb.txn.dispatch import RangeMoved, send_to_first_range, split_and_send, 
 from txndb.txn.escalation import limit_locks, uncounted_records
 from txndb.txn.gateway import Gateway
 from txndb.txn.locked_values import READ_KEYS_MAX
-from txndb.versions import Since
 
 MANY_KEYS_WAIT_US: Final = 20_000
 """How long a READ COMMITTED transaction waits to lock several keys in one request, before it tries each half

@@ -14,7 +14,7 @@ import asyncio
 from typing import Final
 
 from txndb.errors import SqlError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.attempt import Attempt

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
+from txndb.releases.versions import Since
 from txndb.txn.dispatch import split_and_send, split_keys
 from txndb.txn.locking import Locker
 from txndb.txn.unlocking import release_unused_since
-from txndb.versions import Since
 
 KEYS_MAX: Final = 768
 """More keys than this are not prefetched, because they might not fit in `LockedValues`."""

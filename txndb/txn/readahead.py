@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.errors import best_effort
-from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api
-from txndb.scheduler import for_same_tenant
+from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
+from txndb.resources.scheduler import for_same_tenant
 from txndb.txn.api import KeyValue
 from txndb.txn.gateway import Gateway
 

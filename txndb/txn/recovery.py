@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from itertools import chain
 
 from txndb.errors import UnavailableError
-from txndb.ids import AttemptId, RangeId, Timestamp
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
 from txndb.txn.dispatch import expect, send_to_key
 from txndb.txn.gather import gather

@@ -34,11 +34,11 @@ from txndb.errors import (
     UnavailableError,
     sql_error,
 )
-from txndb.ids import NodeId, RangeId, ReplicaId
-from txndb.limits import STATEMENT_TIMEOUT_US
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.sqlstate import SqlState
+from txndb.resources.limits import STATEMENT_TIMEOUT_US
 from txndb.txn.tracing import RANGES_READ
 
 RETRY_MIN_US = 5_000

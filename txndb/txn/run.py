@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from txndb.errors import RetryError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.txn.api import KV, Txn
 
 T = TypeVar("T")

@@ -9,10 +9,11 @@ from itertools import filterfalse
 from msgspec.structs import replace
 
 from txndb.errors import TxndbError
-from txndb.limits import LOCKED_SPANS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of
+from txndb.releases.versions import Since
+from txndb.resources.limits import LOCKED_SPANS_MAX
 from txndb.txn import optimistic_scan
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.buffer.overlay import scan_with_writes
@@ -22,7 +23,6 @@ from txndb.txn.locked_values import READ_KEYS_MAX
 from txndb.txn.locking import Locker, StoredValues, lock_mode, with_existence_keys
 from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.refilter import compile_filter, is_expression_error, refiltered
-from txndb.versions import Since
 
 
 class LockingReader:

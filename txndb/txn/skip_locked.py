@@ -12,7 +12,7 @@ from itertools import filterfalse, repeat
 from typing import Final
 
 from txndb.errors import LockTimeoutError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import existence_key_of, group_with_existence_keys, without_existence_keys

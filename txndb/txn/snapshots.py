@@ -7,9 +7,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 from txndb.errors import AnswerTooLargeError, TxndbError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.releases.versions import Since
 from txndb.storage.history import Period
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.attempt import Attempt
@@ -20,7 +21,6 @@ from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.readahead import read_ahead
 from txndb.txn.refilter import compile_filter, is_expression_error, refiltered
 from txndb.txn.routing import Sender
-from txndb.versions import Since
 
 Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
 """A function with the signature of `Sender.send`."""

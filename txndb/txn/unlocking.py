@@ -11,16 +11,16 @@ import asyncio
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
+from txndb.releases.versions import Since
+from txndb.resources.limits import GET_KEYS_MAX
 from txndb.txn.api import LockMark, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_locks
 from txndb.txn.footprint import NO_TOKEN, Locks
 from txndb.txn.gateway import Gateway
 from txndb.txn.routing import Sender
-from txndb.versions import Since
 
 
 async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:

@@ -19,7 +19,7 @@ import asyncio
 from contextlib import suppress
 
 from txndb.errors import SnapshotTooOldError, TxndbError, UnavailableError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn import held_locks
 from txndb.txn.attempt import Attempt

@@ -18,7 +18,7 @@ from typing import Any
 from txndb.checkers.bank import check_bank
 from txndb.checkers.history import History
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import SqlClient, wander
 
 Row = tuple[int, int, int]

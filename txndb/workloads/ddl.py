@@ -26,7 +26,7 @@ from typing import Any, Final
 from txndb.checkers.history import History
 from txndb.checkers.schema import check_schema
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
 from txndb.workloads.foreign_keys import ForeignKeyTables

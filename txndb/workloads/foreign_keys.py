@@ -14,7 +14,7 @@ from random import Random
 from typing import Final
 
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import READ_COMMITTED, SqlClient
 
 _PARENTS: Final = 4

@@ -15,7 +15,7 @@ from typing import Final
 from txndb.checkers import uniqueids
 from txndb.checkers.history import History
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import (
     READ_COMMITTED,
     ConnectionLostError,

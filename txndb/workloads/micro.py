@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from txndb.checkers.history import History, Op
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import QueryResult, RefusedError, SqlClient
 from txndb.workloads.cells import Cells, Execute, Named
 

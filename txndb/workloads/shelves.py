@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _ITEMS: Final = 4

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, TxndbError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.workloads.api import SqlClient
 
 _KEYS: Final = 8

@@ -24,7 +24,7 @@ from txndb.cluster.identity import (
 )
 from txndb.cluster.members.membership import decode_join_response
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sim.machine.clocks import SimClock
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.seeds import derive

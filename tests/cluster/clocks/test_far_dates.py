@@ -3,7 +3,7 @@
 import pytest
 
 from txndb.errors import StoreError
-from txndb.ids import LOGICAL_BITS
+from txndb.primitives.ids import LOGICAL_BITS
 from txndb.server.timesource import make_time_source
 from txndb.sim import world
 from txndb.sim.machine import clocks

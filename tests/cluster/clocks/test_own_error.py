@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.support.cluster.clocks import pinned_world, seconds_taken
-from txndb.ids import make_timestamp
+from txndb.primitives.ids import make_timestamp
 from txndb.ranges.leaseholder.timestamps import Timestamps
 
 BOUND_US = 50_000

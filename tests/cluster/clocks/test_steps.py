@@ -11,9 +11,9 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.clock.database_time import DatabaseTime
 from txndb.clock.source import TimeSource
 from txndb.errors import TxndbError
-from txndb.ids import physical_us
+from txndb.primitives.ids import physical_us
+from txndb.releases.versions import Since
 from txndb.sim.machine.clocks import EPOCH_US
-from txndb.versions import Since
 
 HOUR_US = 3_600_000_000
 MONTH_US = 30 * 24 * HOUR_US

@@ -13,10 +13,10 @@ from txndb.errors import SnapshotTooOldError
 from txndb.ranges import keys
 from txndb.ranges.command import OutcomeGcCommand
 from txndb.ranges.state import apply, maintenance
+from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
 from txndb.storage import mvcc
-from txndb.versions import Since
 
 ROWS = 40
 

@@ -9,7 +9,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.encoding.keys import KEY_MAX, META, META_END, TABLES
 from txndb.errors import OutcomeUnknownError, SqlError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.sim.machine.process import NodeCore
 from txndb.txn.routing import encode_descriptor, meta_key
 

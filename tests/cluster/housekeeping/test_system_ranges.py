@@ -9,7 +9,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.housekeeping import split_queue
 from txndb.cluster.sqlnode import SqlNode
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, TABLES
-from txndb.versions import BINARY_VERSION
+from txndb.releases.versions import BINARY_VERSION
 
 SEPARATE = [(KEY_MIN, TABLES), (TABLES, KEY_MAX)]
 

@@ -10,8 +10,8 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.members import failure_detector
 from txndb.cluster.members.failure_detector import PROBES, FailureDetector
 from txndb.cluster.wire.messages import Report
+from txndb.releases.versions import Since
 from txndb.sim.nemesis import both
-from txndb.versions import Since
 
 SECOND = 1_000_000
 

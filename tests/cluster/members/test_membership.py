@@ -12,10 +12,10 @@ from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.errors import OutcomeUnknownError, StoreError, UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
-from txndb.versions import BINARY_VERSION
 
 
 def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:

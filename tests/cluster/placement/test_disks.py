@@ -9,7 +9,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, Reason, choose_change
 from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.policy import Zone
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 
 
 def view(node, stored_bytes, free_bytes, replicas=0):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
-from txndb.scheduler import Scheduler
+from txndb.resources.scheduler import Scheduler
 
 RANGES = 3
 ONE_ROW_OF_EACH_RANGE = f"SELECT k FROM t WHERE k IN (0, {ROWS // 2}, {ROWS - 1})"

@@ -6,7 +6,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.encoding.keys import META, META_END, SYSTEM, prefix_end
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.sim.options import SHORT_LOGS
 from txndb.storage import mvcc

@@ -6,10 +6,10 @@ import pytest
 
 from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead
 from txndb.cluster.options import RaftOptions
-from txndb.ids import AttemptId, RangeId, Timestamp
-from txndb.limits import HEARTBEAT_MISSED_US
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.raft.types import AppendResponse
 from txndb.ranges.command import OnePhaseCommand
+from txndb.resources.limits import HEARTBEAT_MISSED_US
 
 OPTIONS = RaftOptions(segment_bytes=16_000, log_bytes_max=320_000)
 WRITE_BYTES = 4_000

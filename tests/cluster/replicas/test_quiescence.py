@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.sim.run import Request, run_seed
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import CorruptionError, StoreError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.sim.machine import rot
 from txndb.sim.machine.loop import ProcessEnded
 

@@ -13,13 +13,13 @@ from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.options import NodeOptions
 from txndb.encoding.keys import CLUSTER, META
-from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp, Token
-from txndb.limits import NodeLimits
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp, Token
 from txndb.raft.types import AppendResponse, Heartbeat
 from txndb.ranges import api, keys
 from txndb.ranges.descriptor import make_replica_id
 from txndb.ranges.replica import Replica
-from txndb.scheduler import Scheduler
+from txndb.resources.limits import NodeLimits
+from txndb.resources.scheduler import Scheduler
 
 ALWAYS = Timestamp((1 << 63) - 1)
 NOW = Timestamp(0)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, node_over
 from txndb.cluster.node import Node
-from txndb.ids import NodeId, ReplicaId
+from txndb.primitives.ids import NodeId, ReplicaId
 from txndb.raft.types import Append, AppendResponse, HeartbeatResponse, PreVoteResponse, Role, VoteResponse
 from txndb.ranges.replica import Replica
 

@@ -17,8 +17,13 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store.splits import EARLY_APPENDS_MAX
 from txndb.encoding.keys import data_span
 from txndb.errors import StoreError
-from txndb.ids import AttemptId, RangeId, Timestamp
-from txndb.limits import (
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp
+from txndb.raft.core import GATHER_BYTES_MAX
+from txndb.raft.types import KIND_NORMAL, Append, AppendResponse, Entry, Heartbeat
+from txndb.ranges.command import OnePhaseCommand, OutcomeGcCommand
+from txndb.ranges.outputs import WakeIn
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM
+from txndb.resources.limits import (
     APPEND_BYTES_MAX,
     BULK_US,
     ELECTION_MAX_US,
@@ -27,11 +32,6 @@ from txndb.limits import (
     INFLIGHT_BYTES_MAX,
     LOG_TRUNCATE_BYTES_MIN,
 )
-from txndb.raft.core import GATHER_BYTES_MAX
-from txndb.raft.types import KIND_NORMAL, Append, AppendResponse, Entry, Heartbeat
-from txndb.ranges.command import OnePhaseCommand, OutcomeGcCommand
-from txndb.ranges.outputs import WakeIn
-from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM
 from txndb.storage.engine import WriteBatch
 
 WHOLE = descriptor(1, b"a", b"z")

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster.lease_world import NODES, TABLES_RANGE, LeaseWorld
 from txndb.errors import RetryError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
 

@@ -10,11 +10,11 @@ import pytest
 
 from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, ManualIo, StoreWorld, descriptor, split
 from tests.support.fuzz.budget import seeds
-from txndb.ids import RangeId
-from txndb.limits import ELECTION_MAX_US
+from txndb.primitives.ids import RangeId
 from txndb.raft.types import KIND_NORMAL, Append, Entry
 from txndb.ranges.command import encode_command
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM
+from txndb.resources.limits import ELECTION_MAX_US
 
 WHOLE = descriptor(1, b"a", b"z")
 LEFT, RIGHT = descriptor(1, b"a", b"m", 2), descriptor(2, b"m", b"z", 2)

@@ -7,10 +7,10 @@ from typing import Any, cast
 from tests.support.cluster.store_world import ME, THIRD, StoreWorld
 from txndb.cluster.wire.calls import FRAME_BYTES_GOAL, Calls
 from txndb.cluster.wire.messages import Item, KvResponse, RaftEnvelope, decode_frame
-from txndb.ids import NodeId, RangeId, Timestamp
-from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX, ROW_BYTES_MAX
+from txndb.primitives.ids import NodeId, RangeId, Timestamp
 from txndb.raft.types import KIND_NORMAL, Append, Entry
 from txndb.ranges import api
+from txndb.resources.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX, ROW_BYTES_MAX
 
 
 class FakeTransport:

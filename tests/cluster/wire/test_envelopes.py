@@ -24,7 +24,7 @@ from txndb.cluster.wire.envelopes import (
     to_wire,
 )
 from txndb.errors import DamagedError, RetryError, TxndbError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges import keys
 from txndb.sim.broken import without
 from txndb.sim.machine.network import damaged

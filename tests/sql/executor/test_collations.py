@@ -7,10 +7,10 @@ import pytest
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from tests.support.sql.other_icu import change_finnish_keys
 from txndb.errors import RetryError
+from txndb.releases.versions import Since
 from txndb.sql.executor.table import table_codec
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.types import icu
-from txndb.versions import Since
 
 
 @pytest.mark.parametrize("locale", ["LOCALE 'en_US.UTF-8'", "LOCALE_PROVIDER icu ICU_LOCALE 'en'"])

@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.encoding.keys import TABLES
+from txndb.releases.versions import Since
 from txndb.sql.ddl import garbage
 from txndb.txn.coordinator import Transaction
-from txndb.versions import Since
 
 ROWS = 95
 CHUNK = 10

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.errors import SqlError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget, MemoryKind, MemoryScratch, Scratch
+from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch, Scratch
+from txndb.resources.limits import NodeLimits
 from txndb.sql.executor import memory
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import sort

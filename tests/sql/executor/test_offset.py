@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.ranges.reading import ReplicaReader
+from txndb.releases.versions import Since
 from txndb.sql.executor.operators.scan import Fetcher
-from txndb.versions import Since
 
 WINDOWS = (
     (5, 0),

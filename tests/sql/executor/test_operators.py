@@ -14,8 +14,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.sql.harness import PAGE_ROWS, Database, run_async, short_pages
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.resources.limits import NodeLimits
 from txndb.sql import functions, types
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import load_catalog

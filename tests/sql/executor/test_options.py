@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import SqlError
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import encode_descriptor
-from txndb.versions import Since
 
 
 def database(version=Since.RECORDED_OPTIONS):

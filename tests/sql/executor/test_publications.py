@@ -5,6 +5,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import data_span, prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.transient_rows import decode_transient, transient_span
@@ -12,7 +13,6 @@ from txndb.sql.replication.published import publishing, row_filter
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.txn.buffer import write_buffer
-from txndb.versions import Since
 
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY);
     CREATE TABLE t (k int PRIMARY KEY, v text, parent int REFERENCES parent ON DELETE CASCADE);

@@ -10,9 +10,9 @@ import pytest
 from tests.fuzz.differential.graphs import Graph, GraphChanges
 from tests.fuzz.differential.tree import POSTGRES
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
+from txndb.releases.versions import Since
 from txndb.sql.executor import child_search, constraint_queue
 from txndb.sql.executor.lookahead import NO_LOOKAHEAD
-from txndb.versions import Since
 
 PARENTS = 300
 

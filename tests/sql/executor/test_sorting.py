@@ -10,8 +10,8 @@ from typing import Any, cast
 import pytest
 
 from tests.support.sql.harness import run_async
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.resources.limits import NodeLimits
 from txndb.sql.executor import memory
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext

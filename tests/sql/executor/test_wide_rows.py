@@ -11,8 +11,8 @@ import pytest
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.cluster.options import RaftOptions
 from txndb.errors import SqlError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.resources.limits import NodeLimits
 from txndb.server.disk.io import InlineIo
 from txndb.server.disk.scratch import FileScratch
 

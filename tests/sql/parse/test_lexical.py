@@ -10,11 +10,11 @@ from random import Random
 import pytest
 
 from tests.support.fuzz.budget import seeds
-from txndb import lexical
 from txndb.client.placeholders import call_of, convert
 from txndb.shell.statements import copies_in, copies_out, spans
 from txndb.sql.parse import normalize, scan, tokenize
 from txndb.sql.session.redaction import fingerprint, for_log
+from txndb.text import lexical
 
 
 def test_character_classes_match_the_expected_characters():

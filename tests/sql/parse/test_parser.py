@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.client_statements import captured_statements, catalog_queries
-from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.resources import limits
 from txndb.sql.parse import ast, parse, parse_one
 
 

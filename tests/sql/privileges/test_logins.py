@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from tests.support.sql.harness import Database, error_of, run_async
-from txndb.saslprep import saslprep
 from txndb.sql.catalog.acl.verifiers import Verifier
 from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.logins import find_login
+from txndb.text.saslprep import saslprep
 
 
 def test_scram_server_signature_matches_the_rfc_7677_example():

@@ -6,7 +6,7 @@ import asyncio
 
 from tests.support.sql.harness import Database, run_async
 from txndb.errors import RetryError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder, SessionId
 
 

@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
-from txndb import limits
 from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError
+from txndb.resources import limits
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.executor.codegen import Codegen

@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import InFailedTransactionError, SqlError
-from txndb.ids import TIMESTAMP_MAX
-from txndb.memory import MemoryKind
+from txndb.memory.budget import MemoryKind
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.sql.session.session import Session
 
 COUNT = 1000

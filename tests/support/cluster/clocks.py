@@ -6,11 +6,11 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.members.membership import encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.machine.clocks import SimClock
 from txndb.sim.machine.host import SimHost
 from txndb.sim.seeds import derive
-from txndb.versions import BINARY_VERSION
 
 
 class AutoClock(SimClock):

@@ -15,7 +15,8 @@ import msgspec
 from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
+from txndb.releases.versions import BINARY_VERSION
 from txndb.server.config import parse_locality
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
@@ -26,7 +27,6 @@ from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.nemesis import both
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
-from txndb.versions import BINARY_VERSION
 
 T = TypeVar("T")
 LEASE_US = 4_000_000

@@ -27,9 +27,8 @@ from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
-from txndb.limits import PAGE_CACHE_BYTES_MIN
-from txndb.memory import MemoryScratch, Scratch
+from txndb.memory.budget import MemoryScratch, Scratch
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.raft.types import (
     KIND_NORMAL,
     Append,
@@ -48,6 +47,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, bootstrap_batch
+from txndb.resources.limits import PAGE_CACHE_BYTES_MIN
 from txndb.server.disk.memory import FREE_BYTES, MemoryDisk
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.storage.disk import Disk

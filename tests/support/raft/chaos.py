@@ -19,7 +19,7 @@ import random
 
 from tests.support.raft.cluster import Cluster, Member
 from txndb.errors import TxndbError
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import Config, Entry, Message, Options, Role
 
 LATENCY_MAX_US = 30_000

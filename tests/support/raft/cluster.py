@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,
     Config,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 from tests.support.raft.cluster import MemoryLog
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     AppendResponse,
     Config,

@@ -31,7 +31,7 @@ from collections.abc import Sequence
 from tests.support.golden import Command
 from tests.support.raft.cluster import Cluster, Member
 from txndb.errors import InternalError
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft import (
     KIND_CONFIG,
     NEVER_US,

@@ -14,7 +14,7 @@ from typing import Protocol, TypeVar
 
 from tests.support.ranges.lock_script import make_txn
 from txndb.clock import Clock
-from txndb.ids import TIMESTAMP_MAX, AttemptId, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED

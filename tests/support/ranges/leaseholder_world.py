@@ -44,7 +44,7 @@ from tests.support.ranges.range_script import (
     prepared_writes,
 )
 from txndb.errors import TxndbError
-from txndb.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api, keys
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE

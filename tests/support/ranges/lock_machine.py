@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from tests.support.ranges.lock_script import make_txn
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges.deadlocks import Deadlocks
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, items_conflict
 from txndb.ranges.locks import EntryState, LockEntry, LockTable

@@ -20,7 +20,7 @@ After every command `validate()` runs, and the wounded transactions and granted 
 from __future__ import annotations
 
 from tests.support.golden import Command
-from txndb.ids import AttemptId, NodeId, RangeId, Timestamp
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, Timestamp
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import EntryState, LockEntry, LockTable

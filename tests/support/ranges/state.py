@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.storage.versioned import migrated
-from txndb.ids import AttemptId, NodeId, RangeId, Timestamp, make_attempt_id
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, Timestamp, make_attempt_id
 from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.api import TxnMeta
 from txndb.ranges.command import (

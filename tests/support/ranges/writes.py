@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.golden import parse_command
 from tests.support.ranges.range_script import RangeScript
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.storage.engine import WriteBatch
 
 

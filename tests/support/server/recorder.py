@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 
 from txndb.errors import RetryError, TxndbError, sql_error
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 WAIT_S = 10.0
 

@@ -17,7 +17,7 @@ from tests.support.sim.toy_node import ToyResult
 from txndb.cluster.node import Node
 from txndb.encoding.keys import encode_int, encode_str, index_prefix, prefix_end
 from txndb.errors import RetryError, TxndbError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.process import NodeCore, open_node
 from txndb.txn.api import Lock, ReadView, Snapshot, Txn

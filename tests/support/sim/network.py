@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from random import Random
 
 from txndb.errors import InternalError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sim.machine.loop import Incarnation, VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions, SimTransport
 from txndb.sim.trace import Trace

@@ -22,10 +22,10 @@ from typing import Any
 import msgspec
 
 from txndb.errors import InternalError, OutcomeUnknownError, RetryError, sql_error
-from txndb.ids import NodeId
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import NodeId
 from txndb.sim.machine.host import Parts, SimEnvironment
 from txndb.sim.machine.loop import Incarnation
-from txndb.sqlstate import SqlState
 from txndb.storage.engine import WriteBatch
 
 

@@ -14,12 +14,12 @@ from tests.support.sql.slt import Outcome
 from txndb.cluster.options import RaftOptions
 from txndb.errors import TxndbError
 from txndb.ranges import reading
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sql import types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import type_by_oid
-from txndb.versions import BINARY_VERSION
 
 T = TypeVar("T")
 PAGE_ROWS = 256

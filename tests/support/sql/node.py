@@ -8,7 +8,7 @@ from random import Random
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions, RaftOptions
 from txndb.encoding.keys import KEY_MAX, TABLES
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment, exception_handler
 from txndb.server.timesource import AutoTime

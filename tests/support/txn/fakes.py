@@ -15,12 +15,12 @@ from typing import Any
 
 from txndb.clock import Clock, TimeSource
 from txndb.errors import TxndbError, UnavailableError
-from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
-from txndb.limits import RANGE_BYTES_SPLIT, NodeLimits
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
+from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
+from txndb.resources.limits import RANGE_BYTES_SPLIT, NodeLimits
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction

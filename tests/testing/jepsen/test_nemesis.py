@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.skips import Capability, require
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.shell.cli import main
 from txndb.testing.jepsen import nemesis
 from txndb.testing.jepsen.fleet import Fleet

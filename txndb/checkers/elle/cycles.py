@@ -48,7 +48,7 @@ from txndb.checkers.elle.graph import (
     reaching,
     shortest_path,
 )
-from txndb.limits import ELLE_EXAMPLES_MAX, ELLE_SEARCHES_MAX
+from txndb.resources.limits import ELLE_EXAMPLES_MAX, ELLE_SEARCHES_MAX
 
 Edge = tuple[int, int, int]
 """An edge, as (source, kind, target)."""

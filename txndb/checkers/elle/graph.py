@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from txndb.checkers.elle.txns import Txn
-from txndb.limits import ELLE_PAIRS_MAX
+from txndb.resources.limits import ELLE_PAIRS_MAX
 
 WW = 1
 WR = 2

@@ -33,7 +33,7 @@ from txndb.checkers.elle.orders import process_edges, realtime_edges
 from txndb.checkers.elle.txns import Txns, transactions
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Anomaly, Verdict
-from txndb.limits import ELLE_SHOWN_MAX
+from txndb.resources.limits import ELLE_SHOWN_MAX
 
 
 def check_append(ops: Sequence[Op], *, level: str = levels.SERIALIZABLE) -> Verdict:

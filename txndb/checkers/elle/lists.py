@@ -32,7 +32,7 @@ import msgspec
 from txndb.checkers.elle.facts import Facts, Found, Writer, show
 from txndb.checkers.elle.graph import RW, WR, WW, Graph
 from txndb.checkers.elle.txns import Txn, freeze
-from txndb.limits import ELLE_EXAMPLES_MAX
+from txndb.resources.limits import ELLE_EXAMPLES_MAX
 
 
 class Read(msgspec.Struct, frozen=True):

@@ -33,7 +33,7 @@ import msgspec
 from txndb.checkers.elle.facts import Facts, Found, show
 from txndb.checkers.elle.graph import RW, WR, WW, Graph, components, shortest_path
 from txndb.checkers.elle.txns import Txn, freeze
-from txndb.limits import ELLE_EXAMPLES_MAX
+from txndb.resources.limits import ELLE_EXAMPLES_MAX
 
 
 class Touch(msgspec.Struct, frozen=True):

@@ -25,7 +25,7 @@ from txndb.errors import (
     SnapshotTooOldError,
     UnavailableError,
 )
-from txndb.ids import Timestamp, make_timestamp
+from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter
 from txndb.txn.api import Lock, Txn

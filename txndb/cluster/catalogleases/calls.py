@@ -20,7 +20,7 @@ from txndb.cluster.catalogleases.rows import (
 )
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait, wait_briefly
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId, Timestamp
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.txn.coordinator import Transaction
 
 ASK_AGAIN_US: Final = 300_000

@@ -18,7 +18,7 @@ from txndb.cluster.catalogleases.rows import (
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users
-from txndb.ids import NodeId, Timestamp, physical_us
+from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.txn.coordinator import Transaction
 
 

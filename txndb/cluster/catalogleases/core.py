@@ -30,8 +30,8 @@ from txndb.errors import (
     InternalError,
     RetryError,
 )
-from txndb.ids import NodeId, Timestamp, physical_us
-from txndb.limits import CATALOG_LEASE_GIVE_UP_S
+from txndb.primitives.ids import NodeId, Timestamp, physical_us
+from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import load_catalog

@@ -13,7 +13,7 @@ from txndb.cluster.catalogleases.messages import (
 )
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId, Timestamp
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import LookupKey
 from txndb.txn.coordinator import Transaction

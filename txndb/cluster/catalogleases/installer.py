@@ -14,7 +14,7 @@ from txndb.cluster.role import NodeRole
 from txndb.errors import (
     InternalError,
 )
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.txn.api import ReadView

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.readset import LookupKey
 
 

@@ -22,15 +22,15 @@ from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId, Timestamp, make_timestamp
-from txndb.limits import DEADLOCK_TIMEOUT_US
+from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
+from txndb.releases.versions import Since
+from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import write_set
 from txndb.sql.catalog.store import log_changes, raise_version
 from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 ASK_FIRST_US: Final = 10_000
 """The first pause before asking a holder again whether older transactions remain. It doubles up to `ASK_AGAIN_US`."""

@@ -8,8 +8,8 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import CLUSTER, prefix_end
-from txndb.ids import NodeId, Timestamp
-from txndb.limits import CATALOG_LEASE_BOUNDS
+from txndb.primitives.ids import NodeId, Timestamp
+from txndb.resources.limits import CATALOG_LEASE_BOUNDS
 from txndb.txn.api import Lock, ReadView, Txn
 
 LEASES: Final = CLUSTER + b"lease\0"

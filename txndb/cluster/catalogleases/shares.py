@@ -8,7 +8,7 @@ from txndb.clock import Clock
 from txndb.errors import (
     InternalError,
 )
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set

@@ -12,7 +12,7 @@ from txndb.cluster.catalogleases.shares import HeldLease, UserLease
 from txndb.errors import (
     InternalError,
 )
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import write_set
 

@@ -15,7 +15,7 @@ from txndb.cluster.catalogleases.shares import HeldLease, LatestUse, UserLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.txn import yielding

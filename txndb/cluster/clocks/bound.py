@@ -46,7 +46,7 @@ from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
 from txndb.errors import ProtocolError, StoreError, UnavailableError, best_effort
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 METHOD = "clock-bound"
 CALL_TIMEOUT_US = 3_000_000

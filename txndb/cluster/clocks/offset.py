@@ -8,13 +8,13 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.identity import Identity
-from txndb.ids import RangeId, Timestamp, physical_us
+from txndb.primitives.ids import RangeId, Timestamp, physical_us
 from txndb.raft.types import KIND_CONFIG
 from txndb.ranges import command as commands
 from txndb.ranges.state import UNBOUNDED, RangeState
+from txndb.releases.versions import Since
 from txndb.storage.raftlog.log import RaftLog
 from txndb.storage.versioned import VersionedEngine
-from txndb.versions import Since
 
 WAITED_OUT_US: Final = 60_000_000
 """If timestamps are less than this far in the future, a node waits for its clock instead of using an offset."""

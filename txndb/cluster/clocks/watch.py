@@ -40,7 +40,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.machines import machine_of, machine_of_member
 from txndb.cluster.wire.messages import Member
 from txndb.errors import TxndbError, log_if_internal
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 METHOD = "clock-reading"
 CALL_TIMEOUT_US = 800_000

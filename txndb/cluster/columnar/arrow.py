@@ -10,9 +10,9 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from txndb.datum import Datum
 from txndb.encoding.rows import join_rows, part_decoder
 from txndb.errors import ColumnarError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedColumn, CopiedTable
 
 _TYPES: Final = {

@@ -14,8 +14,8 @@ from txndb.cluster.columnar.copy import PENDING_BYTES, Copy
 from txndb.cluster.columnar.workers import DuckWorkers
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError
-from txndb.ids import Timestamp, make_timestamp
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.catalog.columnar import CopiedTable, columnar_option, copied_table
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -25,10 +25,10 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from txndb.cluster.columnar.workers import DuckWorkers
-from txndb.datum import Datum
 from txndb.encoding.keys import data_span
 from txndb.errors import ColumnarError
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable
 from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Op
 from txndb.storage.mvcc import WALK_MAX, decode_value

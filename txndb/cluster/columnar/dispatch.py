@@ -25,10 +25,11 @@ from txndb.cluster.columnar.reads import CurrentCopies, LocalReads, Task, abando
 from txndb.cluster.columnar.workers import TOO_LITTLE_MEMORY, WORKING_BYTES_MIN
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, TxndbError
-from txndb.ids import NodeId
-from txndb.limits import ANSWER_BYTES_MAX
-from txndb.memory import SMALL_BYTES
+from txndb.memory.budget import SMALL_BYTES
+from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
+from txndb.releases.versions import Since
+from txndb.resources.limits import ANSWER_BYTES_MAX
 from txndb.sql.catalog.columnar import (
     ColumnarCopies,
     ColumnarRead,
@@ -40,7 +41,6 @@ from txndb.sql.catalog.columnar import (
 )
 from txndb.sql.session.services import SqlServices
 from txndb.txn.gather import gather
-from txndb.versions import Since
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -17,7 +17,7 @@ from txndb.cluster.columnar.copies import NodeCopies
 from txndb.cluster.columnar.copy import Copy, Span
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, ColumnarStoreError, ShutdownError, TxndbError
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.stale import readable_ts
 from txndb.ranges.state import RangeState

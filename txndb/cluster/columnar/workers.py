@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, ColumnarMemoryError
-from txndb.memory import MemoryBudget, MemoryKind
+from txndb.memory.budget import MemoryBudget, MemoryKind
 
 if TYPE_CHECKING:
     import pyarrow as pa

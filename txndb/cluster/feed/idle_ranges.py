@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.raft import quorum
 from txndb.raft.types import Config
 from txndb.ranges.descriptor import node_of

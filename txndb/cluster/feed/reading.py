@@ -10,9 +10,9 @@ from operator import itemgetter
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
-from txndb.scheduler import for_same_tenant
+from txndb.resources.scheduler import for_same_tenant
 from txndb.sql.replication.feed import Window
 from txndb.storage.changes import Change, Resume
 from txndb.txn.api import Span

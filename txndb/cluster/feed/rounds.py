@@ -16,7 +16,7 @@ from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.cluster.feed.reading import WindowReader
 from txndb.cluster.feed.watched import WatchedIndexes
 from txndb.cluster.role import NodeRole
-from txndb.ids import Timestamp, physical_us
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.replication.feed import IdleSpan, Window
 from txndb.sql.replication.positions import end_of
 from txndb.storage.changes import Change

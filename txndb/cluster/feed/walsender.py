@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from txndb.errors import ProtocolError, SessionTimeoutError, TxndbError, UnavailableError, sql_error
-from txndb.ids import make_timestamp
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.replication import (
@@ -28,6 +28,7 @@ from txndb.pgwire.replication import (
     XLogData,
     parse_consumer_message,
 )
+from txndb.primitives.ids import make_timestamp
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.slots import STOPPING, Slot
 from txndb.sql.replication.claim import Claim
@@ -40,7 +41,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.encodings import UTF8, find_encoding
 from txndb.sql.types.lsn import format_lsn
-from txndb.sqlstate import SqlState
 
 KEEPALIVE_S: Final = 1.0
 FLUSH_BYTES: Final = 64 * 1024

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.role import NodeRole
-from txndb.memory import MemoryKind
+from txndb.memory.budget import MemoryKind
 from txndb.txn.api import Span
 
 WATCHED_US: Final = 600_000_000

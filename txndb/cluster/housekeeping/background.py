@@ -26,17 +26,17 @@ from txndb.cluster.replicas.consistency import running_checksums
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
 from txndb.errors import TxndbError, UnavailableError
-from txndb.ids import AttemptId, NodeId
-from txndb.limits import (
-    LEASES_HANDOVER_US,
-)
+from txndb.primitives.ids import AttemptId, NodeId
 from txndb.raft.types import ProposalDropped
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, PreparedAttempt
+from txndb.releases.versions import Since
+from txndb.resources.limits import (
+    LEASES_HANDOVER_US,
+)
 from txndb.txn import recovery
-from txndb.versions import Since
 
 TICK_S = 0.05
 LIVENESS_S = 1.0

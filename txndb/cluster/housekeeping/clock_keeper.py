@@ -22,9 +22,9 @@ from txndb.cluster.identity import Identity
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
-from txndb.ids import TIMESTAMP_MAX, NodeId, physical_us
+from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, physical_us
 from txndb.ranges.state import RangeState
-from txndb.versions import Since
+from txndb.releases.versions import Since
 
 CATCH_UP_US: Final = 1_000_000
 """A node serves while its clock is at most this far below its floor. Its statements then wait for the rest (T2)."""

@@ -12,13 +12,13 @@ import contextlib
 from typing import Final
 
 from txndb.cluster.role import NodeRole
-from txndb.ids import NodeId
-from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
+from txndb.primitives.ids import NodeId
 from txndb.raft.types import NotLeader, ProposalDropped
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
-from txndb.versions import Since
+from txndb.releases.versions import Since
+from txndb.resources.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
 """The largest snapshot that a binary older than cluster version 3 accepts."""

@@ -29,21 +29,21 @@ from txndb.cluster import compat
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span
 from txndb.errors import TxndbError, best_effort, log_if_internal
-from txndb.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
-from txndb.limits import OUTCOME_TTLS_MAX
+from txndb.primitives.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
 from txndb.ranges import keys
 from txndb.ranges.command import ClearCommand, GcCommand, OutcomeGcCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
+from txndb.releases.versions import Since
+from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
     ProtectedTimestamps,
     read_protected_timestamps,
 )
 from txndb.sql.ddl.garbage import RetiredSpan, read_retired
-from txndb.versions import Since
 
 PAUSE_S: Final = 0.05
 """The pause between two batches."""

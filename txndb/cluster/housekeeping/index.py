@@ -8,7 +8,7 @@ from typing import Final
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors
 from txndb.errors import OutcomeUnknownError, RetryError, UnavailableError
-from txndb.ids import TIMESTAMP_MAX, RangeId
+from txndb.primitives.ids import TIMESTAMP_MAX, RangeId
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage import mvcc
 from txndb.txn.api import Lock, Txn

@@ -24,13 +24,13 @@ from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, TABLES, decode_data_key
 from txndb.errors import UnavailableError
-from txndb.ids import RangeId
-from txndb.limits import RANGE_BYTES_SPLIT
+from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
 from txndb.ranges.sizes import UNKNOWN, SizeSketch
 from txndb.ranges.state import RangeState
-from txndb.versions import Since
+from txndb.releases.versions import Since
+from txndb.resources.limits import RANGE_BYTES_SPLIT
 
 STEP_PAIRS: Final = 4_096
 STEP_BYTES: Final = 1024 * 1024

@@ -22,7 +22,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import DamagedError, StoreError, TxndbError, log_if_internal
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 CLAIM_TIMEOUT_US = 1_000_000
 METHOD = "claim"

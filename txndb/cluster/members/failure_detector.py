@@ -22,7 +22,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from txndb.cluster.environment import Rand
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 PROBES: Final = 4
 """The members probed in a round, besides suspects. In a cluster of up to five nodes, these are all peers."""

@@ -37,7 +37,7 @@ from txndb.cluster.members.membership import Membership
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import Member
 from txndb.errors import StoreError, TxndbError, UnavailableError, log_if_internal
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 METHOD = "whereabouts"
 ASK_TIMEOUT_US = 1_000_000

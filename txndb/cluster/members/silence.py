@@ -16,7 +16,7 @@ from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Item, Unanswered
 from txndb.cluster.wire.routes import Routes
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 REMEMBER_US: Final = 2_000_000
 """How long a member's request to check a node holds, and the shortest time between two such requests."""

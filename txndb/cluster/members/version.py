@@ -30,8 +30,8 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
-from txndb.ids import NodeId
-from txndb.versions import BINARY_VERSION
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import BINARY_VERSION
 
 METHOD: Final = "cluster-version"
 CALL_TIMEOUT_US: Final = 3_000_000

@@ -19,7 +19,7 @@ import msgspec
 from txndb.cluster.machines import machine_of
 from txndb.cluster.placement.disks import DiskUse, allows_move, needs_move
 from txndb.cluster.policy import Zone, meets
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.raft.quorum import majority_value
 
 NO_NODE: Final = NodeId(0)

@@ -15,12 +15,12 @@ from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read
 from txndb.cluster.policy import ClusterSettings, Policy, TableZone, Zone, meets
 from txndb.cluster.role import NodeRole
 from txndb.errors import sql_error
-from txndb.ids import NodeId, Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.sql.parse.ast.cluster import NodeAction
 from txndb.sql.session.cluster import RangeShape
-from txndb.sqlstate import SqlState
 
 
 class Control:

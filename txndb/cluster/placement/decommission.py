@@ -19,10 +19,10 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.errors import sql_error
-from txndb.ids import NodeId
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.sql.catalog.store import descriptor_key
-from txndb.sqlstate import SqlState
 
 STOPPING_US: Final = 60_000_000
 """How long a decommissioned node gets to stop by itself. After that, the other nodes ignore its messages anyway."""

@@ -9,7 +9,7 @@ import msgspec
 
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
-from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
 from txndb.txn.gather import gather

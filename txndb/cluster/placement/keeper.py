@@ -19,12 +19,12 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import CLUSTER, store_key
 from txndb.errors import sql_error
-from txndb.ids import TIMESTAMP_MAX, NodeId
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import TIMESTAMP_MAX, NodeId
+from txndb.releases.versions import Since
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
-from txndb.versions import Since
 
 ROW_KEY: Final = CLUSTER + b"policy"
 COPY_KEY: Final = store_key(b"policy")

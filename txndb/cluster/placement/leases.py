@@ -10,7 +10,7 @@ from typing import Final
 from txndb.cluster.placement.allocator import NodeView, choose_leader, views_of
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.replica import Replica
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 

@@ -25,7 +25,7 @@ from txndb.cluster.placement.replicate_queue import ReplicateQueue
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.command import ThawCommand
 from txndb.ranges.descriptor import RangeDescriptor

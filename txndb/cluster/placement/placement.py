@@ -26,10 +26,10 @@ from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.sending import SnapshotSender
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import PolicyNews, Report
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
-from txndb.versions import Since
+from txndb.releases.versions import Since
 
 MEMBERS_PER_SKIPPED_ROUND: Final = 10
 

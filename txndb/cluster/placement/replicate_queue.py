@@ -29,7 +29,7 @@ from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import Config
 from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.replica import Replica

@@ -21,9 +21,9 @@ from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
-from txndb.ids import NodeId, RangeId
+from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
-from txndb.versions import Since
+from txndb.releases.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000

@@ -13,8 +13,8 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
-from txndb.datum import Datum
-from txndb.ids import NodeId, RangeId, ReplicaId, physical_us
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -10,10 +10,10 @@ from typing import Any, Final, NamedTuple
 
 from txndb.cluster.policy import LocalityConstraints
 from txndb.errors import TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.types.core import INTERVAL
 from txndb.sql.types.datetime.interval import sort_key
-from txndb.sqlstate import SqlState
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096

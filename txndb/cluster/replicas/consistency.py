@@ -18,7 +18,7 @@ import msgspec
 
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.errors import UnavailableError
-from txndb.ids import RangeId, ReplicaId
+from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.types import Config
 from txndb.ranges.command import ChecksumCommand

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from txndb.cluster.environment import Environment
 from txndb.errors import CorruptionError
-from txndb.ids import RangeId
-from txndb.limits import LOG_RESERVE_BYTES, LOG_REWRITE_BYTES_MAX, LOG_SEGMENT_BYTES
+from txndb.primitives.ids import RangeId
 from txndb.ranges import keys
 from txndb.ranges.state import delete_state, read_applied, read_marker
+from txndb.resources.limits import LOG_RESERVE_BYTES, LOG_REWRITE_BYTES_MAX, LOG_SEGMENT_BYTES
 from txndb.storage.engine import WriteBatch
 from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, apply_actions, reconcile
 from txndb.storage.versioned import VersionedEngine

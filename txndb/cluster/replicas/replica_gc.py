@@ -12,11 +12,11 @@ from typing import Final
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.store import Slot
 from txndb.errors import TxndbError, log_if_internal
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.state import RangeState
-from txndb.versions import Since
+from txndb.releases.versions import Since
 
 LEADERLESS_US: Final = 3_000_000
 CHECK_TIMEOUT_US: Final = 3_000_000

@@ -10,7 +10,7 @@ from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.member_calls import MemberCalls
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.storage.versioned import VersionedEngine
 from txndb.txn.gateway import Gateway
 

@@ -17,7 +17,7 @@ from txndb.cluster import compat
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
 from txndb.errors import LimitError, ProtocolError, UnavailableError
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 

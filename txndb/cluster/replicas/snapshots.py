@@ -19,7 +19,7 @@ import msgspec
 
 from txndb.cluster.wire.envelopes import Chain
 from txndb.errors import DamagedError, InternalError, ProtocolError
-from txndb.ids import RangeId, ReplicaId
+from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft.types import SnapshotMessage
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor

@@ -18,10 +18,10 @@ from txndb.clock import TimeSource
 from txndb.cluster import compat
 from txndb.cluster.wire.messages import CallQuery, CallStatus, Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId, RangeId
-from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
+from txndb.primitives.ids import NodeId, RangeId
 from txndb.ranges import api
-from txndb.scheduler import Tenant
+from txndb.resources.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
+from txndb.resources.scheduler import Tenant
 
 QUERY_US = 700_000
 SENDS_MAX = 3

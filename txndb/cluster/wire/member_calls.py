@@ -8,8 +8,8 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import ProtocolError, TxndbError, UnavailableError, log_if_internal
-from txndb.ids import NodeId
-from txndb.versions import Since
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 
 T = TypeVar("T")
 METHOD: Final = "question"

@@ -12,12 +12,12 @@ import msgspec
 
 from txndb.cluster.policy import Policy
 from txndb.errors import ProtocolError
-from txndb.ids import AttemptId, NodeId, RangeId
+from txndb.primitives.ids import AttemptId, NodeId, RangeId
 from txndb.raft.types import NATURAL, AnyMessage
 from txndb.ranges.api import Probe, Request, Response
 from txndb.ranges.contention import Conflict
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.scheduler import Share
+from txndb.resources.scheduler import Share
 
 _NODE = msgspec.Meta(ge=0, lt=1 << 32)
 

@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import ProtocolError
-from txndb.limits import FRAME_BYTES_MAX
+from txndb.resources.limits import FRAME_BYTES_MAX
 
 PACKET_BYTES_MAX: Final = FRAME_BYTES_MAX + 4
 PACKET_HEADER: Final = struct.Struct("<II")

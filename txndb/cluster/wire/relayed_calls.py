@@ -14,7 +14,7 @@ import msgspec
 from txndb.cluster.wire.envelopes import Chain
 from txndb.cluster.wire.routes import RoutedNode, Routes
 from txndb.errors import ProtocolError, UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 
 METHOD: Final = "relay"
 SNAPSHOT_PREFIX: Final = b"relay:"

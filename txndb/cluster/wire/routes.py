@@ -23,8 +23,8 @@ from typing import Final, Protocol
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import Member, Ping, Relayed, encode_frame
-from txndb.ids import NodeId
-from txndb.versions import Since
+from txndb.primitives.ids import NodeId
+from txndb.releases.versions import Since
 
 PING_US: Final = 150_000
 SEARCH_US: Final = 300_000

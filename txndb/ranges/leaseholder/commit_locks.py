@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.state import RangeState

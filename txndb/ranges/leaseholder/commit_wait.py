@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.replies import respond

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import Command, FixBoundCommand, OnePhaseCommand, PrepareCommand
 from txndb.ranges.leaseholder import commit_locks

@@ -19,8 +19,7 @@ from typing import Final, TypeVar, cast
 
 from txndb.clock import Clock
 from txndb.errors import InternalError, TxndbError, UnavailableError
-from txndb.ids import AttemptId, Timestamp, make_timestamp
-from txndb.limits import GET_KEYS_MAX
+from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
@@ -52,6 +51,7 @@ from txndb.ranges.pacing import ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import Effect, PreparedAttempt, RangeState, Verdict
+from txndb.resources.limits import GET_KEYS_MAX
 
 REDISPATCH_US_MAX: Final = 20_000
 """The longest time spent on resuming waiting requests before other work gets a turn."""

@@ -5,7 +5,7 @@ A request carries its own timestamp, so a late duplicate writes the same version
 
 from __future__ import annotations
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api, compat
 from txndb.ranges.command import IngestCommand
 from txndb.ranges.leaseholder.boundaries import Boundaries

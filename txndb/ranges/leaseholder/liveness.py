@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import AttemptId
-from txndb.limits import HEARTBEAT_MISSED_US
+from txndb.primitives.ids import AttemptId
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
+from txndb.resources.limits import HEARTBEAT_MISSED_US
 
 ASK_AFTER_US: Final = 1_000_000
 """A gateway that confirmed a transaction as running within this time is not asked about it again."""

@@ -11,7 +11,8 @@ from functools import partial
 
 from txndb.clock import TimeSource
 from txndb.errors import SqlError
-from txndb.ids import AttemptId, Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.deadlocks import Deadlocks
@@ -23,7 +24,6 @@ from txndb.ranges.locks import EntryState, LockEntry, LockRequest, LockTable, Wa
 from txndb.ranges.outputs import Handle, NotifyWounded, Outbox, SendResponse
 from txndb.ranges.readers import ASK_AGAIN_US, Readers
 from txndb.ranges.state import UNBOUNDED
-from txndb.sqlstate import SqlState
 
 
 class Locking:

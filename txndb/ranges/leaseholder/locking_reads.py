@@ -5,7 +5,7 @@ Locks can be lost, so a transaction validates at its commit timestamp that it st
 
 from __future__ import annotations
 
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api, compat
 from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder.boundaries import Boundaries

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.commit_locks import BUSY

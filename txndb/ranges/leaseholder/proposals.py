@@ -11,7 +11,7 @@ from typing import Protocol
 import msgspec
 
 from txndb.errors import InternalError
-from txndb.ids import AttemptId, ReplicaId
+from txndb.primitives.ids import AttemptId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.command import Command
 from txndb.ranges.locks import LockEntry

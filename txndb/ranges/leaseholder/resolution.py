@@ -7,7 +7,7 @@ request decides or resolves many parallel commits in one log entry.
 from __future__ import annotations
 
 from txndb.clock import TimeSource
-from txndb.ids import AttemptId, Timestamp
+from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import ResolveCommand, SettleCommand
 from txndb.ranges.leaseholder.boundaries import Boundaries

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.replies import Deferred, Reply

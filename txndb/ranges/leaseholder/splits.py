@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.encoding.keys import META_END
-from txndb.ids import AttemptId
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.command import SplitCommand
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
@@ -18,7 +19,6 @@ from txndb.ranges.leaseholder.waits import Waits
 from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import RangeState
-from txndb.sqlstate import SqlState
 
 PARTS_DIVIDED_MAX: Final = 8
 """The most prepare records of one transaction that a split will divide between its halves.

@@ -6,7 +6,7 @@ lost, unless they were handed over in a lease transfer (L4) or by a split on the
 
 from __future__ import annotations
 
-from txndb.ids import AttemptId
+from txndb.primitives.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.leaseholder.commit_wait import CommitWait
 from txndb.ranges.locks import EntryState, LockEntry, LockTable

@@ -12,13 +12,13 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.ids import Timestamp, make_timestamp
-from txndb.limits import FUTURE_US_MAX
+from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.leaseholder.waits import Waits
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import RangeState
+from txndb.resources.limits import FUTURE_US_MAX
 
 CLOCK_POLL_US: Final = 50_000
 """How often a clock that may be outside its error bound is checked again."""

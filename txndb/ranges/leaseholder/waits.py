@@ -20,11 +20,11 @@ import heapq
 from typing import Final
 
 from txndb.clock import TimeSource
-from txndb.ids import AttemptId
-from txndb.limits import PARKED_US
+from txndb.primitives.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.leaseholder.replies import DEFERRED, Deferred
 from txndb.ranges.outputs import Handle, Outbox, WakeIn
+from txndb.resources.limits import PARKED_US
 
 LEASE_POLL_US: Final = 50_000
 

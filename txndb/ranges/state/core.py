@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 
 from txndb.errors import InternalError
-from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
+from txndb.primitives.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import Config
 from txndb.ranges import keys
 from txndb.ranges.api import Write, key_of

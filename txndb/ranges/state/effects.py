@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Settlement, Write
 from txndb.ranges.command import Command
 from txndb.ranges.descriptor import RangeDescriptor

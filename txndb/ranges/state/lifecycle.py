@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from txndb.ids import RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import RangeId, ReplicaId, Timestamp
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.state.records import (

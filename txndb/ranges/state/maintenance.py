@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 
 from txndb.encoding.keys import data_span
-from txndb.ids import AttemptId, Timestamp
+from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
 from txndb.ranges.command import ChecksumCommand, ClearCommand, CloseCommand, GcCommand, OutcomeGcCommand

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Write, key_of
 from txndb.ranges.command import PrepareCommand
 from txndb.ranges.pacing import LARGE_PART_BYTES

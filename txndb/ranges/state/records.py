@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.ranges.api import TxnMeta, Write
 from txndb.ranges.command import FreezeCommand
 from txndb.ranges.descriptor import RangeDescriptor

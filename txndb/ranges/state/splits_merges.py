@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.ids import AttemptId, ReplicaId
+from txndb.primitives.ids import AttemptId, ReplicaId
 from txndb.raft.types import Entry
 from txndb.ranges import keys
 from txndb.ranges.command import FreezeCommand, MergeCommand, SetMergeableCommand, SplitCommand, ThawCommand

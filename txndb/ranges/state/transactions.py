@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
 from txndb.ranges.api import OutcomeStatus, key_of

@@ -10,12 +10,12 @@ import hmac
 from collections.abc import Awaitable, Callable
 
 from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.server.access.rules import Client, Rule
 from txndb.server.access.throttle import LoginThrottle
 from txndb.server.logs import RateLimitedLog, quoted
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.session.logins import Login
-from txndb.sqlstate import SqlState
 
 
 class WrongPassword(SqlError):

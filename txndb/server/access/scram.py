@@ -13,8 +13,8 @@ from base64 import b64decode, b64encode
 from typing import Final
 
 from txndb.errors import ProtocolError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.verifiers import Verifier
-from txndb.sqlstate import SqlState
 
 _PLAIN: Final = b"SCRAM-SHA-256"
 _BOUND: Final = b"SCRAM-SHA-256-PLUS"

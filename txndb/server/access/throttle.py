@@ -12,7 +12,7 @@ import asyncio
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 PAUSE_FIRST_S: Final = 0.125
 WAIT_MAX_S: Final = 20.0

@@ -19,10 +19,10 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from txndb.errors import TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import Client
 from txndb.server.logs import RateLimitedLog
-from txndb.sqlstate import SqlState
 from txndb.tls.tunnel import Tunnel
 
 MONITORING: Final = "monitoring"

@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, StoreError
-from txndb.platform import sync_directory, sync_file
+from txndb.host.platform import sync_directory, sync_file
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"

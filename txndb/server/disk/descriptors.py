@@ -13,14 +13,14 @@ from typing import Final
 import msgspec
 
 from txndb.errors import StoreError
-from txndb.limits import (
+from txndb.host.platform import raise_open_files_limit
+from txndb.resources.limits import (
     CANCELS_MAX,
     HTTP_CONNECTIONS_MAX,
     RPC_CONNECTIONS_MAX,
     UNIDENTIFIED_MAX,
     NodeLimits,
 )
-from txndb.platform import raise_open_files_limit
 
 _ENGINE: Final = 300
 """File descriptors for RocksDB: the SST files that it keeps open (`txndb.storage.rocks`) or is writing, and

@@ -16,7 +16,7 @@ import os
 import time
 from typing import Final
 
-from txndb.platform import WRITE_THROUGH, sync_data, sync_directory
+from txndb.host.platform import WRITE_THROUGH, sync_data, sync_directory
 
 RESERVE_BYTES_MAX: Final = 1024**3
 """The most disk space to reserve for RocksDB's compactions, which never rewrite more than this at a time."""

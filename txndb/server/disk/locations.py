@@ -13,11 +13,11 @@ from typing import TypeVar
 from urllib.parse import unquote
 
 from txndb.errors import sql_error
-from txndb.limits import NodeLimits
-from txndb.platform import sync_directory, sync_file
+from txndb.errors.sqlstate import SqlState
+from txndb.host.platform import sync_directory, sync_file
+from txndb.resources.limits import NodeLimits
 from txndb.server.disk.s3 import S3Location
 from txndb.sql.backup.archive import Location
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urlsplit
 
 from txndb.errors import SqlError, sql_error
-from txndb.limits import NodeLimits
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import NodeLimits
 from txndb.sql.backup.archive import LocationUnreachableError
-from txndb.sqlstate import SqlState
 
 if TYPE_CHECKING:
     from obstore.store import S3Config

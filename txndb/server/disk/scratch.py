@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from txndb.cluster.environment import IoExecutor
 from txndb.errors import DiskFullError
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 
 T = TypeVar("T")
 

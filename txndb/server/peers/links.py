@@ -25,12 +25,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol, cast
 
-from txndb import platform
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.wire.packets import PACKET_BYTES_MAX, PacketReader, encode_packet
 from txndb.errors import ProtocolError
-from txndb.ids import NodeId
-from txndb.limits import PEER_QUEUE_BYTES_MAX, UNIDENTIFIED_MAX
+from txndb.host import platform
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import PEER_QUEUE_BYTES_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer
 from txndb.server.peers.handshake import (
     HANDSHAKE_BYTES_MAX,

@@ -30,7 +30,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from txndb import platform
 from txndb.cluster.wire.envelopes import (
     Chain,
     decode_answer,
@@ -40,8 +39,9 @@ from txndb.cluster.wire.envelopes import (
     encode_error,
 )
 from txndb.errors import DamagedError, ProtocolError, TxndbError, UnavailableError
-from txndb.ids import NodeId
-from txndb.limits import FRAME_BYTES_MAX
+from txndb.host import platform
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import FRAME_BYTES_MAX
 from txndb.server.peers.diagnosis import explain_silence
 from txndb.tls.tunnel import NODE_NAME
 

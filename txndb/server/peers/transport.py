@@ -30,8 +30,8 @@ from typing import TYPE_CHECKING, Final, cast
 from txndb.cluster.environment import Receiver
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, UnavailableError
-from txndb.ids import NodeId
-from txndb.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
+from txndb.primitives.ids import NodeId
+from txndb.resources.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.logs import RateLimitedLog, quoted
 from txndb.server.peers.handshake import HTTP2_MAGIC, MAGIC

@@ -32,7 +32,6 @@ from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
 from txndb.cluster.feed.walsender import start_replication
-from txndb.datum import Datum
 from txndb.errors import (
     PLAN_CHANGED,
     InternalError,
@@ -45,9 +44,11 @@ from txndb.errors import (
     drop_tracebacks,
     sql_error,
 )
-from txndb.limits import NodeLimits
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import NodeLimits
 from txndb.server.pg.contract import HandOver, NewSession, WireTimeout
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.login import Handshake
@@ -75,7 +76,6 @@ from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
 COPY_CHUNK_BYTES: Final = 64 * 1024

@@ -17,8 +17,8 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.pgwire import backend, frontend
+from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream

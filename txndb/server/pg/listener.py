@@ -24,7 +24,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from txndb.errors import TxndbError
-from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
+from txndb.resources.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection

@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.pgwire import backend, frontend
+from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage

@@ -16,9 +16,9 @@ import struct
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import InternalError, ProtocolError
 from txndb.pgwire import backend
+from txndb.primitives.datum import Datum
 from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transcoding_for
 from txndb.server.pg.contract import Decoder, TypeIO
 from txndb.sql.session.api import ColumnInfo

@@ -6,14 +6,14 @@ import re
 import socket
 from typing import Final
 
-from txndb import platform
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.host import platform
+from txndb.host.silence import keep_probing
 from txndb.pgwire import backend
-from txndb.silence import keep_probing
 from txndb.sql.replication.commands import physical_replication_error
 from txndb.sql.replication.plugin import Options
 from txndb.sql.session.api import Notice
-from txndb.sqlstate import SqlState
 
 DEFAULT_DATABASE: Final = "defaultdb"
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.pgwire import frontend
+from txndb.primitives.datum import Datum
 from txndb.server.pg.contract import Decoder
 from txndb.server.pg.shapes import CodecCache, Shape, expand_formats
 from txndb.sql.large_values import (

@@ -7,7 +7,7 @@ Invariants:
 2. When the socket's write buffer is full, `drain` waits for the client to read. A client that does not do so within
    `unread_us` is disconnected.
 3. After the connection is lost, every wait ends with `GoneError`.
-4. The connection counts as lost if the client's machine stops responding (`txndb.silence`), even while reading is
+4. The connection counts as lost if the client's machine stops responding (`txndb.host.silence`), even while reading is
    paused.
 """
 
@@ -20,12 +20,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
-from txndb import silence
-from txndb.limits import NodeLimits
+from txndb.host import silence
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.frontend import FrontendMessage
-from txndb.scheduler import Wakeup
+from txndb.resources.limits import NodeLimits
+from txndb.resources.scheduler import Wakeup
 from txndb.server.pg.clienttext import request_transcoder, transcode_responses, transcoding_for
 from txndb.server.pg.contract import WireTimeout
 from txndb.sql.types.encodings import Encoding

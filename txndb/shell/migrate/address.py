@@ -7,8 +7,8 @@ from msgspec.structs import asdict
 from txndb.client import InterfaceError
 from txndb.client.target import Target, parse_target
 from txndb.client.tls_options import TlsOptions
-from txndb.connection_strings import format_keyword_string, without_secrets
 from txndb.shell.migrate.errors import MigrationError
+from txndb.text.connection_strings import format_keyword_string, without_secrets
 
 
 def parse_url(url: str, what: str) -> Target:

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from txndb.client import Connection, Error, InterfaceError, OperationalError, connect
 from txndb.client.results import Row
-from txndb.datum import Datum
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.shell.migrate.address import connection_string, parse_url
 from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 APPLICATION_NAME: Final = "txndb migrate"
 _SETTINGS: Final = {

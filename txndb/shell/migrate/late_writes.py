@@ -7,11 +7,11 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import counted, status_line
 from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.shell.migrate.migration import Migration
-from txndb.sqlstate import SqlState
 
 _ROW_CHANGES: Final = """SELECT count(*)
     FROM pg_logical_slot_peek_binary_changes(%s, NULL, NULL, 'proto_version', '1', 'publication_names', %s)

@@ -23,7 +23,6 @@ from typing import Final
 
 import msgspec
 
-from txndb.connection_strings import parse_keyword_string, without_secrets
 from txndb.shell.migrate.database import Database, qualified_name
 from txndb.shell.migrate.display import print_list
 from txndb.shell.migrate.errors import MigrationError, StatementError
@@ -31,6 +30,7 @@ from txndb.shell.migrate.publication import NAME_PREFIX, Publication
 from txndb.shell.migrate.slot import Slot
 from txndb.shell.migrate.subscriber import tables_closed_to_their_owners
 from txndb.sql.types.text.strings import quote_literal
+from txndb.text.connection_strings import parse_keyword_string, without_secrets
 
 _SUBSCRIPTIONS: Final = (
     "pg_subscription s JOIN pg_database d ON d.oid = subdbid AND datname = current_database()"

@@ -14,11 +14,11 @@ from typing import Final, Literal
 
 import msgspec
 
+from txndb.errors.sqlstate import SqlState
 from txndb.shell.migrate.database import Database, qualified_name, quote_identifier
 from txndb.shell.migrate.errors import MigrationError, StatementError
 from txndb.shell.migrate.identities import generated_in_identity, identity_indexes, tables_without_identity
 from txndb.sql.types.text.strings import quote_literal
-from txndb.sqlstate import SqlState
 
 NAME_PREFIX: Final = "txndb_migrate_"
 _LOCK_ID: Final = int.from_bytes(b"txndbpub")

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from txndb.client.results import Row
-from txndb.limits import ROW_BYTES_MAX
+from txndb.resources.limits import ROW_BYTES_MAX
 from txndb.shell.migrate.database import Database, quote_identifier
 from txndb.shell.migrate.display import tracked
 from txndb.sql.types.text.strings import quote_literal

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Final
 
-from txndb.scheduler import Flow, Scheduler, Tenant
+from txndb.resources.scheduler import Flow, Scheduler, Tenant
 from txndb.sim.broken.variants import Variant
 from txndb.sql.session.guard import Guard
 

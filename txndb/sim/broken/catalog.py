@@ -11,7 +11,7 @@ from txndb.cluster.catalogleases.rows import LeaseRow, is_own_lease
 from txndb.cluster.catalogleases.shares import HeldLease, UserLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users
-from txndb.ids import TIMESTAMP_MAX, NodeId, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.session.block import Block

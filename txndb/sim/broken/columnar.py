@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.cluster.columnar.copy import Copy
 from txndb.cluster.columnar.reads import LocalReads
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
 from txndb.ranges.outputs import Handle

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.backup.archive import BackupWriter
 from txndb.sql.commands.backup_job import BackupPlan

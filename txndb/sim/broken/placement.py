@@ -15,7 +15,7 @@ from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.snapshots import OutgoingSnapshot, Pairs
 from txndb.cluster.wire.messages import Report
-from txndb.ids import NodeId, ReplicaId
+from txndb.primitives.ids import NodeId, ReplicaId
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import Config

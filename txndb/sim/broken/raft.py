@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import ReplicaId
+from txndb.primitives.ids import ReplicaId
 from txndb.raft.core import Raft
 from txndb.raft.types import NO_REPLICA, HardState, Ready, Role
 from txndb.sim.broken.variants import Variant

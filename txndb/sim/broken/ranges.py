@@ -10,7 +10,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.clock.database_time import DatabaseTime
-from txndb.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import api
 from txndb.ranges.command import Command

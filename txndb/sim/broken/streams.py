@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.cluster.feed.walsender import WalSender
 from txndb.cluster.sqlnode import SqlNode
-from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from txndb.ids import AttemptId, Timestamp, Token
+from txndb.primitives.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.sim.broken.variants import Variant

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.cluster.catalogleases.shares import UserLease
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
 from txndb.sql.session.block import Block

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from txndb.errors import sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 T = TypeVar("T")
 _CALL_S: Final = 0.01

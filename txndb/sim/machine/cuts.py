@@ -12,7 +12,7 @@ from typing import Final
 
 from txndb.cluster.replicas.store import Store
 from txndb.encoding.keys import META_END
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import EntryState, LockEntry
 

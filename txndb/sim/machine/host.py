@@ -27,8 +27,8 @@ from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
-from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
-from txndb.memory import MemoryScratch, Scratch
+from txndb.memory.budget import MemoryScratch, Scratch
+from txndb.resources.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -48,8 +48,8 @@ from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.machine.sockets import Endpoint, SimSocket, Sockets
-from txndb.versions import BINARY_VERSION
 
 CLONE_MACHINE: Final = 100
 """Machines that hold a copy of machine n's data are numbered n + 100, n + 200 and so on."""

@@ -34,7 +34,7 @@ from txndb.cluster.environment import Receiver
 from txndb.cluster.wire.envelopes import decode_answer, decode_call, encode_answer, encode_call, encode_error
 from txndb.cluster.wire.packets import PacketReader, encode_packet
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
-from txndb.ids import NodeId
+from txndb.primitives.ids import NodeId
 from txndb.sim.machine.loop import Incarnation, VirtualLoop, settle, stack_of
 from txndb.sim.trace import Trace
 

@@ -16,12 +16,12 @@ from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.replicas.store import Slot
 from txndb.errors import InternalError, TxndbError, UnavailableError
-from txndb.ids import RangeId
-from txndb.limits import GC_EVERY_US, NodeLimits
+from txndb.primitives.ids import RangeId
 from txndb.raft.types import Role
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
+from txndb.resources.limits import GC_EVERY_US, NodeLimits
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.publisher import PublisherConnection

@@ -9,11 +9,11 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import SqlError, TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import SimHost
 from txndb.sim.trace import Trace
-from txndb.sqlstate import SqlState
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
 _TIMEOUT_US: Final = 30_000_000

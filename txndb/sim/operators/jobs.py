@@ -16,12 +16,12 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.trace import Trace
-from txndb.sqlstate import SqlState
 
 _DATABASE: Final = "jobs"
 _ROWS: Final = 24

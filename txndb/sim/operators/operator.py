@@ -22,6 +22,7 @@ from random import Random
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import SimHost
@@ -40,7 +41,6 @@ from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, SUBSCR
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
-from txndb.versions import BINARY_VERSION
 from txndb.workloads import Workload
 
 STOP_S: Final = 15.0

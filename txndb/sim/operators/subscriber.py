@@ -12,15 +12,15 @@ from contextlib import closing
 from random import Random
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
 from txndb.pgwire.framing import HEADER_BYTES
+from txndb.primitives.datum import Datum
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.sockets import host_name_of
 from txndb.sim.trace import Trace
-from txndb.sqlstate import SqlState
 
 ACCOUNTS: Final = 6
 TIMEOUT_US: Final = 20_000_000

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from txndb.ids import AttemptId, Timestamp
+from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import Command, OnePhaseCommand, PrepareCommand, ResolveCommand, SettleCommand
 from txndb.ranges.state import PreparedAttempt, RangeState

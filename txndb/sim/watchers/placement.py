@@ -8,12 +8,12 @@ from txndb.cluster.machines import count_machines, machine_of
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import cover_all
 from txndb.cluster.policy import DecommissionStage
-from txndb.limits import REPLICATION_FACTOR
 from txndb.raft.core import Raft
 from txndb.raft.types import KIND_CONFIG, Config, Entry, Role
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
+from txndb.resources.limits import REPLICATION_FACTOR
 
 
 def judge_change(raft: Raft, before: Config) -> Iterator[str]:

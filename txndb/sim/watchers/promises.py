@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from txndb.ids import RangeId, Timestamp, make_timestamp
+from txndb.primitives.ids import RangeId, Timestamp, make_timestamp
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
 from txndb.ranges import api

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final
 
 from txndb.encoding.keys import data_span, decode_data_key
-from txndb.ids import TIMESTAMP_MAX
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.state import RangeState
 from txndb.storage import mvcc

@@ -27,10 +27,10 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import SqlError, sql_error
-from txndb.ids import Timestamp, physical_us
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring
 from txndb.sql.catalog.activity import CopyProgress
-from txndb.sqlstate import SqlState
 from txndb.storage.history import Version
 
 T = TypeVar("T")

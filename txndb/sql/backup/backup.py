@@ -14,7 +14,8 @@ import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import sql_error
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     Archive,
@@ -35,7 +36,6 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
-from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 from txndb.txn.api import KV
 

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import SqlError, sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 PASSPHRASE_OPTION: Final = "encryption_passphrase"
 KEY_OPTION: Final = "encryption_key"

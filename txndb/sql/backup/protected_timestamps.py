@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import decode_table_prefix, prefix_end
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.store import HOLDS
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Index, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
@@ -32,7 +33,6 @@ from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.stored_keys import StoredKeys
-from txndb.sqlstate import SqlState
 from txndb.storage.history import Version
 
 PAGES_SENT: Final = 4

@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
@@ -32,7 +33,6 @@ from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
-from txndb.sqlstate import SqlState
 
 
 class Selection:

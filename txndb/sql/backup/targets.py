@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.archive import BackupTarget, Manifest, decode_page
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, decode_descriptor
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key, load_catalog
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 from txndb.txn.api import KV
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.coerce import coerce, retype, type_display
 from txndb.sql.binder.collations import input_collation, under_collation, with_derived_collation
 from txndb.sql.binder.domains import domain_of
@@ -33,7 +34,6 @@ from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 
 def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = type_by_oid) -> SqlType:

@@ -16,8 +16,9 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.domains import base_type, find_domain
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.resolver import type_node
@@ -46,7 +47,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 
 class LiteralNeededError(Exception):

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.coerce import retype, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node
@@ -43,7 +44,6 @@ from txndb.sql.types.collations import (
     derived,
 )
 from txndb.sql.types.core import NAME, UNKNOWN, SqlType
-from txndb.sqlstate import SqlState
 
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
 _SEARCHES: Final = frozenset(

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.definitions import Node, Value, node
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of
 from txndb.sql.catalog.snapshot import Catalog

@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.expressions import ExprBinder
@@ -30,7 +31,6 @@ from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, MakeArray
 from txndb.sql.plan.logical import Filter, Logical, Project
 from txndb.sql.types.core import BOOL, INT8, array_of, row_type
 from txndb.sql.types.ordering import group_key
-from txndb.sqlstate import SqlState
 
 
 class SearchCycleColumns:

@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.collations import without_collate_clause
 from txndb.sql.binder.domains import constrained
@@ -53,7 +54,6 @@ from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope
@@ -23,7 +24,6 @@ from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, transform
 from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, type_by_oid
-from txndb.sqlstate import SqlState
 
 VALUE = "value"
 

@@ -17,8 +17,9 @@ from typing import Any, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.calls import bind_routine
 from txndb.sql.binder.coerce import (
@@ -93,7 +94,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import group_key
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 

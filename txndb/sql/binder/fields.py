@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from operator import itemgetter
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.rowtypes import fields_of, row_type_of
@@ -19,7 +20,6 @@ from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.types.core import BOOL, SqlType, row_type
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 
 def field_at(row: Expr, at: int, type_: SqlType) -> Expr:

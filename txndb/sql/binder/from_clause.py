@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.inheritance import (
@@ -64,7 +65,6 @@ from txndb.sql.plan.logical import (
 )
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
-from txndb.sqlstate import SqlState
 
 
 def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:

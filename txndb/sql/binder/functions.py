@@ -8,8 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
@@ -81,7 +82,6 @@ from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import compares, group_key
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 INT4_MAX: Final = 2**31 - 1
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.grouping_sets import group_by_sets
 from txndb.sql.binder.joins import PRESENT
@@ -30,7 +31,6 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
-from txndb.sqlstate import SqlState
 
 N = TypeVar("N", bound=Expr)
 

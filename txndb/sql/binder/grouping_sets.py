@@ -15,12 +15,12 @@ from math import prod
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping
 from txndb.sql.plan.logical import Aggregation, Logical, Project, Shared, is_volatile_plan, set_operation
 from txndb.sql.types.core import INT4
-from txndb.sqlstate import SqlState
 
 SETS_MAX: Final = 4096
 CUBE_MAX: Final = 12

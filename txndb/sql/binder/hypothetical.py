@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 HYPOTHETICAL: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
 _ONE: Final = ast.Literal("integer", 1)

@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc

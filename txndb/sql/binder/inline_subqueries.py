@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext, Subquery
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import ApplyKind, Logical

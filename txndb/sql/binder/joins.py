@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder
@@ -32,7 +33,6 @@ from txndb.sql.plan.logical import (
     is_volatile_plan,
 )
 from txndb.sql.types.core import BOOL
-from txndb.sqlstate import SqlState
 
 PRESENT: Final = "(present)"
 

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.expressions import BindsQueries
 from txndb.sql.binder.inheritance import key_of
 from txndb.sql.binder.policies import lockable
@@ -25,7 +26,6 @@ from txndb.sql.binder.scope import Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
 from txndb.sql.plan.logical import Apply, Distinct, Join, JoinKind, LockTarget, Logical, Project, Scan, Shared
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 _STRENGTHS: Final = {

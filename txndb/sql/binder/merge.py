@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import bind_from
@@ -20,7 +21,6 @@ from txndb.sql.plan.expr import Col, Expr, IsTest
 from txndb.sql.plan.logical import Join, JoinKind, StatementKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.types.core import BOOL
-from txndb.sqlstate import SqlState
 
 
 def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:

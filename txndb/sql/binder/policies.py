@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder
 from txndb.sql.binder.inline_subqueries import all_inlined
 from txndb.sql.binder.privileges import RelationPrivileges
@@ -30,7 +31,6 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Or
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
 from txndb.sql.types.core import BOOL
-from txndb.sqlstate import SqlState
 
 
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, common_type, unify
 from txndb.sql.binder.collations import collated, sorted_value
@@ -65,7 +66,6 @@ from txndb.sql.types.casts import Coercion
 from txndb.sql.types.collations import INDETERMINATE
 from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
 from txndb.sql.types.ordering import compares
-from txndb.sqlstate import SqlState
 
 
 class _Target(msgspec.Struct):

@@ -11,6 +11,7 @@ from itertools import takewhile
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import common_type, type_display
 from txndb.sql.binder.cte_search_cycle import SearchCycleColumns
@@ -20,7 +21,6 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
 from txndb.sql.types.core import TEXT, UNKNOWN
-from txndb.sqlstate import SqlState
 
 
 def names_itself(table: ast.CommonTable) -> bool:

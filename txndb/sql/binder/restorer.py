@@ -15,6 +15,7 @@ from itertools import count
 from typing import Any
 
 from txndb.errors import InternalError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.constants import loaded_value
 from txndb.sql.binder.tree_format import SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Value, nodes_of
@@ -25,7 +26,6 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
-from txndb.sqlstate import SqlState
 
 _SCOPES = ("query", "select", "insert", "update", "delete", "merge")
 

@@ -9,8 +9,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.scope import BindContext, BindsExprs
@@ -20,7 +21,6 @@ from txndb.sql.plan.logical import ApplyKind, Project
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, row_type
 from txndb.sql.types.ordering import group_key
-from txndb.sqlstate import SqlState
 
 Compare = Callable[[Datum, Datum], Datum]
 

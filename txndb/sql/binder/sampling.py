@@ -9,8 +9,9 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.subqueries import InitPlans
 from txndb.sql.parse import ast
@@ -19,7 +20,6 @@ from txndb.sql.plan.logical import Filter, Logical, Scan
 from txndb.sql.types import EvalContext
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, RECORD
-from txndb.sqlstate import SqlState
 
 _HASH_BYTES: Final = 6
 

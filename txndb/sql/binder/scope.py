@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.binder.resolver import Resolver, list_node
 from txndb.sql.bridge import yield_point
@@ -29,7 +30,6 @@ from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
-from txndb.sqlstate import SqlState
 
 
 class ScopeColumn(msgspec.Struct):

@@ -12,14 +12,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope, Subquery
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, SubqueryFailure, columns_of, transform
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
-from txndb.sqlstate import SqlState
 
 CHAIN_MAX: Final = 128
 GROUP_MAX: Final = 40

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
 from txndb.sql.binder.scope import BindsExprs
@@ -24,7 +25,6 @@ from txndb.sql.types.core import CHAR_INTERNAL, HSTORE, INT4, JSONB, NAME, TEXT,
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Place = ast.Subscript | ast.Slice
 

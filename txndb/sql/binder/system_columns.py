@@ -17,8 +17,8 @@ from zlib import crc32
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.rows import pack_row, written
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.inheritance import TABLEOID, is_append_rel, key_of
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.scope import ScopeColumn

@@ -11,6 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.calls import bind_routine
 from txndb.sql.binder.coerce import resolve_type_name
@@ -29,7 +30,6 @@ from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import INT8, RECORD, TEXT, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
-from txndb.sqlstate import SqlState
 
 
 class _Rows(NamedTuple):

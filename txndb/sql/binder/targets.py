@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.from_clause import make_scan, named_scan
 from txndb.sql.binder.inheritance import expand_inheritance, has_descendants
@@ -44,7 +45,6 @@ from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, Const, Expr
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Project
 from txndb.sql.types.core import INT4
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 

@@ -15,8 +15,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.collations import input_collation, under_collation
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.binder.overloads import concrete_types

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.fields import all_fields, named_field
 from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.definitions import Node
@@ -25,7 +26,6 @@ from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Slots = Mapping[tuple[str, ...], int]
 """Maps each name of a variable to its parameter index.

@@ -14,8 +14,9 @@ from functools import partial
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, type_display, unify
 from txndb.sql.binder.inline_subqueries import inlined
@@ -41,7 +42,6 @@ from txndb.sql.types.core import (
     SqlType,
 )
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Windows = dict[str, ast.WindowSpec]
 """The named windows of a SELECT, each merged with the window that it builds on."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.ranges.contention import Conflict
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 

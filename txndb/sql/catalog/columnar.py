@@ -9,10 +9,10 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import ColumnarError
-from txndb.ids import Timestamp
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc, column_type, recorded
 from txndb.sql.types import core as t

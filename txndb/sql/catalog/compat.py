@@ -1,5 +1,5 @@
 """Converts catalog look-up keys, by which transactions detect conflicting DDL, for old cluster versions
-(`txndb.versions`).
+(`txndb.releases.versions`).
 """
 
 from __future__ import annotations
@@ -7,8 +7,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from txndb.releases.versions import Since
 from txndb.sql.catalog.readset import LookupKey
-from txndb.versions import Since
 
 _SCOPE: Final = re.compile(r"^(schema|function \d+)@\d+")
 

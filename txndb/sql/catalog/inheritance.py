@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.types import icu
-from txndb.versions import Since
 
 
 def _collators(table: TableDesc, index: IndexDesc) -> list[icu.Collator]:

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
 from txndb.errors import RetryError
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, raise_version, read_version

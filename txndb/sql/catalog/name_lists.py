@@ -10,9 +10,9 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from txndb.lexical import QUOTED_IDENTIFIER, SPACE
 from txndb.sql.parse.tokens import fold, truncate_identifier
 from txndb.sql.types.text.strings import quote_ident
+from txndb.text.lexical import QUOTED_IDENTIFIER, SPACE
 
 _NAME: Final = re.compile(rf'{QUOTED_IDENTIFIER}|(?!")(?>(?!{SPACE})[^,])++')
 _LIST: Final = re.compile(rf"{SPACE}*+(?>(?:{_NAME.pattern}){SPACE}*+(?>,{SPACE}*+(?!\Z)|\Z))*+")

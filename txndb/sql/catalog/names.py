@@ -10,6 +10,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
     CollationDesc,
@@ -50,7 +51,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.textio import text_parser
-from txndb.sqlstate import SqlState
 
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 _SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)

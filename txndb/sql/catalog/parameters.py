@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.encodings import find_encoding
-from txndb.sqlstate import SqlState
 
 _NUMBER: Final = re.compile(
     r"\s*+([-+]?(?:0[xX][0-9a-fA-F]++|(?:\d++(?>\.\d*+)?+|\.\d++)(?:[eE][-+]?\d++)?))\s*+([A-Za-z]*+)\s*+",

@@ -6,8 +6,8 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.encoding.rows import row_codec
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.snapshot import Catalog

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import CLUSTER, prefix_end
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, Txn
 
 _SLOTS: Final = CLUSTER + b"slots\0"

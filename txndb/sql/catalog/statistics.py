@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.types.core import JSONB, TSVECTOR, SqlType
 from txndb.sql.types.ordering import compares

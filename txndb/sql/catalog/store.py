@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import InternalError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
     FIRST_USER_ID,
@@ -34,7 +35,6 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 

@@ -13,8 +13,8 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import InternalError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
 from txndb.sql.catalog.activity import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn, Protocol
 
-from txndb.datum import Datum
 from txndb.errors import ColumnarError
+from txndb.primitives.datum import Datum
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.values import FAILS, Value
 from txndb.sql.columnar.zones import with_offset

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import ColumnarError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.columnar import (
     ColumnarSql,
     ColumnSummary,

@@ -10,9 +10,11 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.ids import make_timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import make_timestamp
+from txndb.releases.versions import Since
 from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, name_prefix
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
 from txndb.sql.backup.targets import TargetName, TargetNames
@@ -29,8 +31,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.text.strings import quote_literal
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _COLUMNS: Final = (
     *text_columns("name", "kind", "target"),

@@ -14,7 +14,8 @@ from typing import Final
 import msgspec
 
 from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
-from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
 from txndb.sql.backup.protected_timestamps import (
@@ -41,7 +42,6 @@ from txndb.sql.jobs.schedules import read_schedule
 from txndb.sql.session.block import reading
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-from txndb.datum import Datum
 from txndb.errors import RetryError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Result
@@ -14,7 +15,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import check_described_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 
 
 async def run_routine(

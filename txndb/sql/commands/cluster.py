@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 
 
 async def configure_zone(

@@ -11,7 +11,8 @@ from typing import Final
 import msgspec
 
 from txndb.errors import LockTimeoutError, RetryError, sql_error
-from txndb.ids import make_timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import make_timestamp
 from txndb.sql.catalog.activity import IndexProgress
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.concurrent_index import IndexBackfill
@@ -24,7 +25,6 @@ from txndb.sql.plan.physical import Plan
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 
 STEP_ROWS: Final = 1024
 STEP_WAIT_US: Final = 50_000

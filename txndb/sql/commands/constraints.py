@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
@@ -16,7 +17,6 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 
 
 async def set_constraints(

@@ -7,8 +7,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
 from txndb.sql.commands.index_queue import wait_for_other_index_builds

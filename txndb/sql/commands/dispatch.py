@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.commands import backup, cluster, jobs, schedules
@@ -54,7 +55,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL, runs_alone
-from txndb.sqlstate import SqlState
 
 Handler = Callable[[Session, Any, Source, Sequence[Datum], Block | None], Coroutine[Any, Any, Result]]
 _WITHOUT_NAMES = (

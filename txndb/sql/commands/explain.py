@@ -9,8 +9,9 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import ColumnarError, FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
 from txndb.sql.catalog.parameters import SETTINGS, boolean
@@ -37,7 +38,6 @@ from txndb.sql.session.runner import inner_source, inner_statement
 from txndb.sql.session.session import Session
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.session.statement_stats import TEXT_CHARS
-from txndb.sqlstate import SqlState
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
 _COLUMN_OIDS: Final = {"text": TEXT_OID, "yaml": TEXT_OID, "json": 114, "xml": TEXT_OID}

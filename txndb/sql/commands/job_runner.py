@@ -30,6 +30,8 @@ from txndb.errors import (
     TxndbError,
     log_if_internal,
 )
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.backup.archive import Archive, LocationUnreachableError
 from txndb.sql.backup.encryption import BackupKey, Keyring
 from txndb.sql.catalog.activity import CopyProgress
@@ -50,10 +52,8 @@ from txndb.sql.jobs.records import (
 )
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.run import run
-from txndb.versions import Since
 
 RECORDING_S: Final = 2.0
 """How long a failed or canceled statement waits for that status to be written to its job's record."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
 from txndb.sql.commands.job_runner import has_jobs, wait_for_job
@@ -19,7 +20,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import SqlType
-from txndb.sqlstate import SqlState
 
 _STATUS_AFTER: Final = {"CANCEL": Status.CANCELED, "PAUSE": Status.PAUSED, "RESUME": Status.RUNNING}
 

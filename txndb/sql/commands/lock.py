@@ -19,9 +19,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 
-from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
@@ -32,9 +34,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
-from txndb.versions import Since
 
 _USERS, _MAINTAINER = 0, 1
 """The index ids of the two marker keys that the weaker lock modes lock. No real index has these ids."""

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 _BOOLEANS: Final = ("true", "false", "on", "off", "1", "0")
 _VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")

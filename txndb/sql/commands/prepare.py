@@ -7,8 +7,9 @@ from contextlib import nullcontext
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import BindContext
@@ -26,7 +27,6 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import ROW_TYPES
-from txndb.sqlstate import SqlState
 
 
 async def prepare(

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import InFailedTransactionError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.replication import slots
 from txndb.sql.replication.commands import (
     Command,
@@ -23,7 +24,6 @@ from txndb.sql.session.modes import use_snapshot
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT4
 from txndb.sql.types.lsn import format_lsn
-from txndb.sqlstate import SqlState
 
 DROP_POLL_S: Final = 0.1
 TIMELINE: Final = 1

@@ -13,7 +13,8 @@ from functools import partial
 import msgspec
 
 from txndb.errors import SqlError, sql_error
-from txndb.ids import make_timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import make_timestamp
 from txndb.sql.backup.archive import Archive, BackupTarget, Index, Manifest, name_prefix
 from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
@@ -41,7 +42,6 @@ from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.session import Session
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run

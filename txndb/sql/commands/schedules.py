@@ -8,8 +8,9 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.commands.backup import backup_details, describe, open_archive
 from txndb.sql.commands.backup_job import BackupDetails, check_same_target, latest_backup
 from txndb.sql.commands.job_runner import new_record, owner_of, store_job
@@ -34,7 +35,6 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

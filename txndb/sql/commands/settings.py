@@ -7,8 +7,10 @@ from contextlib import nullcontext
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
@@ -32,8 +34,6 @@ from txndb.sql.session.settings import (
     display_name,
     warn_if_misleading,
 )
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 
 async def set_setting(

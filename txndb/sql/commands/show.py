@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.datum import Datum
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
@@ -16,7 +17,6 @@ from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import type_by_oid
-from txndb.sqlstate import SqlState
 
 RANGES_COLUMNS = (
     ColumnInfo("range_id", INT8_OID),

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.parameters import boolean
@@ -22,7 +23,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.statistics.service import Reading, StatisticsService
 from txndb.sql.statistics.summary import Vacuumed
-from txndb.sqlstate import SqlState
 
 _ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
 _VACUUM_OPTIONS: Final = _ANALYZE_OPTIONS | words(

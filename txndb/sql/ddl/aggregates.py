@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.overloads import is_determined
 from txndb.sql.binder.scope import Scope, must_be_here
@@ -24,7 +25,6 @@ from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
 _HINTS: Final = words(

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
 from txndb.sql.ddl import alter_options, columns, constraints
 from txndb.sql.ddl.columns import refuse_nulls, with_column, with_free
@@ -27,7 +28,6 @@ from txndb.sql.parse.ast.acl import RowSecurity
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.parse.walk import nodes_in
-from txndb.sqlstate import SqlState
 
 Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.columns import with_column
@@ -15,7 +16,6 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import record, with_column_storage, with_parameters, with_persistence
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 _STATISTICS_MAX: Final = 10_000
 

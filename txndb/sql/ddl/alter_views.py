@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.targets import simple_source
 from txndb.sql.binder.views import query_of_view
 from txndb.sql.catalog.descriptors import SequenceDesc, ViewDesc, undefined_column
@@ -17,7 +18,6 @@ from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import AlterView
-from txndb.sqlstate import SqlState
 
 _TRUTHS: Final = ("true", "false", "on", "off")
 _OPTIONS: Final = {

@@ -22,8 +22,10 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix, index_span_of, prefix_end
 from txndb.errors import RetryError, SqlError, sql_error
-from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
+from txndb.releases.versions import Since
+from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
@@ -52,13 +54,11 @@ from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check, value_text
 from txndb.sql.types.context import EvalContext
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, ReadView, Span, Txn
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 from txndb.txn.commit.write_set import split_into_entries
 from txndb.txn.gather import gather
 from txndb.txn.run import run
-from txndb.versions import Since
 
 BUFFERED_ROWS_MAX = 2000
 CHUNK_ROWS = 2000

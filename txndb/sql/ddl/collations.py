@@ -7,6 +7,8 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc
@@ -20,8 +22,6 @@ from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
 from txndb.sql.types.core import DEFINITIONS, NAME, SqlType, type_by_oid
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
 _OPTIONS: Final = frozenset(("locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.dml import assign, default_of
@@ -57,7 +58,6 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
-from txndb.sqlstate import SqlState
 
 
 def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:

@@ -21,6 +21,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import best_effort
+from txndb.releases.versions import Since
 from txndb.sql.binder.dml import assign, next_value
 from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
 from txndb.sql.binder.scope import BindContext
@@ -65,7 +66,6 @@ from txndb.sql.parse.walk import transform_tree
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 from txndb.txn.api import ReadView
-from txndb.versions import Since
 
 _PUBLIC: Final = ("public",)
 _LISTED_IDS: Final = 1 << 29

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, undefined_column
 from txndb.sql.catalog.names import find_stored_type
@@ -20,7 +21,6 @@ from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import AlterComposite, Body, CreateComposite
 from txndb.sql.types.core import ROW_TYPES, element_of, format_type
-from txndb.sqlstate import SqlState
 
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.dependencies import Address, Part
 from txndb.sql.catalog.descriptors import (
@@ -35,7 +36,6 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 # --- ADD
 

@@ -15,6 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import Variables
 from txndb.sql.catalog.acl.checker import AclChecker
@@ -39,9 +41,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Txn
-from txndb.versions import Since
 
 T = TypeVar("T", bound=Owned)
 

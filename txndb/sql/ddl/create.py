@@ -8,6 +8,8 @@ from itertools import count
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.dml import next_value
 from txndb.sql.binder.domains import find_domain
@@ -43,8 +45,6 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import DEFINITIONS, INT2, INT4, INT8, INTEGER_OIDS, USER_TYPES, SqlType
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 NAME_BYTES_MAX = 63
 SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}

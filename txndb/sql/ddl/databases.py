@@ -7,6 +7,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.without_effect import warning
@@ -18,8 +20,6 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, icu_locale
 from txndb.sql.types.encodings import find_encoding
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
 _OPTIONS: Final = _ALTERABLE | words(

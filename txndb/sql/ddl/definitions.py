@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.dml import assign, bind_default
 from txndb.sql.binder.domains import base_type, bind_check
@@ -51,7 +52,6 @@ from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinc
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import noun
 from txndb.sql.catalog.dependencies import PARTS, Address, Edge, edges_of
 from txndb.sql.catalog.descriptors import (
@@ -36,7 +37,6 @@ from txndb.sql.ddl.foreign_keys import referring
 from txndb.sql.ddl.index_columns import drop_unused_columns
 from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
-from txndb.sqlstate import SqlState
 
 
 def _key_of(part: Any) -> object:

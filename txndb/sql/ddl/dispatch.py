@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import (
@@ -73,7 +74,6 @@ from txndb.sql.parse.ast.routines import (
     DropTrigger,
 )
 from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
-from txndb.sqlstate import SqlState
 
 S = TypeVar("S", bound=ast.Statement)
 

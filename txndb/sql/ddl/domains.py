@@ -8,6 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, column_type, recorded
@@ -25,7 +26,6 @@ from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import AlterDomain, Body, CommentConstraint
 from txndb.sql.plan.expr import Col
-from txndb.sqlstate import SqlState
 
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:

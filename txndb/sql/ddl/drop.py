@@ -5,6 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.collations import user_collation
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
@@ -27,8 +29,6 @@ from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 
 async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
@@ -20,7 +21,6 @@ from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
-from txndb.sqlstate import SqlState
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 
 def find_extension(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -> ExtensionDesc | None:

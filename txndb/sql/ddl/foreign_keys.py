@@ -8,6 +8,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql import types
 from txndb.sql.catalog.acl.checker import denied
 from txndb.sql.catalog.acl.lists import REFERENCES
@@ -19,9 +21,7 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
-from txndb.versions import Since
 
 ACTIONS: Final = {
     None: "a",

@@ -16,11 +16,11 @@ from typing import Final, NamedTuple
 
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import LockTimeoutError, RetryError
-from txndb.ids import Timestamp, make_timestamp
+from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.releases.versions import Since
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
-from txndb.versions import Since
 
 GARBAGE_CHUNK_KEYS = 2000
 WAIT_US = 1_000_000

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.dml import guarded_by_predicates
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.definitions import Definition
@@ -26,8 +28,6 @@ from txndb.sql.executor.codegen import Codegen, Row, batch_assign
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Expr
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 Values = dict[int, Expr]
 """A map from a column's position to the expression that computes its value from the row's other columns."""

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
@@ -34,8 +36,6 @@ from txndb.sql.parse.column_names import output_name
 from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"

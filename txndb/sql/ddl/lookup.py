@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
@@ -15,7 +16,6 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 
 def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:

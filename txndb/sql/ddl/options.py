@@ -11,6 +11,8 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
@@ -29,8 +31,6 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
 from txndb.sql.system.builtin import type_facts
 from txndb.sql.types.core import type_by_oid
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, DatabaseDesc)
 _STORAGE_LETTERS: Final = {

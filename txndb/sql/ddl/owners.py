@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import CREATE, Owned, with_owner
 from txndb.sql.catalog.descriptors import (
@@ -20,7 +21,6 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.privileges import must_create_in
-from txndb.sqlstate import SqlState
 
 
 def store_acls(c: DdlContext, changed: list[Owned]) -> None:

@@ -8,6 +8,7 @@ object, which the statement itself reports.
 from __future__ import annotations
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.collations import user_collation
 from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
 from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, TypeDesc
@@ -18,7 +19,6 @@ from txndb.sql.ddl.types import maybe_type
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import USER_TYPES, type_owner
-from txndb.sqlstate import SqlState
 
 
 def check_comment(c: DdlContext, node: ast.Comment) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.catalog.descriptors import (
@@ -27,7 +28,6 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
-from txndb.sqlstate import SqlState
 
 _BY_SUPERUSERS: Final = ("superuser", "replication", "bypassrls")
 _MD5: Final = re.compile("md5[0-9a-f]{32}")

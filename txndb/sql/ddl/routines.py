@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.calls import gives_whole_result, result_type
 from txndb.sql.binder.overloads import is_determined, visible_functions
 from txndb.sql.binder.scope import must_be_here
@@ -47,7 +48,6 @@ from txndb.sql.parse.ast.routines import (
 )
 from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 ARGUMENTS_MAX: Final = 100
 _WORDS: Final = {"parallel": ("safe", "restricted", "unsafe"), "security": ("definer", "invoker")}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
@@ -29,7 +30,6 @@ from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sqlstate import SqlState
 
 _KINDS = {
     ObjectKind.TABLE: TableDesc,

@@ -7,6 +7,8 @@ from typing import cast
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc, undefined_column
 from txndb.sql.catalog.renumber import renumbered
@@ -20,8 +22,6 @@ from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import format_type
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 

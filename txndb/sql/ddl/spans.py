@@ -4,7 +4,6 @@ RANGES prints.
 
 from __future__ import annotations
 
-from txndb.datum import Datum
 from txndb.encoding.keys import (
     KEY_MAX,
     KEY_MIN,
@@ -17,6 +16,8 @@ from txndb.encoding.keys import (
     prefix_end,
 )
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.binder.dml import assign
 from txndb.sql.binder.expressions import ExprBinder, no_rows
@@ -33,7 +34,6 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
-from txndb.sqlstate import SqlState
 
 
 def span_of(

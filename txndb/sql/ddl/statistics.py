@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.ddl.context import DdlContext
@@ -17,7 +18,6 @@ from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.plan.expr import Col
-from txndb.sqlstate import SqlState
 
 COLUMNS_MAX: Final = 8
 TARGET_MAX: Final = 10_000

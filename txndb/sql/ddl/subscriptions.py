@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import Descriptor, SubscriptionDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 
 def find_subscription(c: DdlContext, name: str) -> SubscriptionDesc:

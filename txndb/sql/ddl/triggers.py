@@ -8,6 +8,8 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
@@ -22,8 +24,6 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import TRIGGER
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 Owner = TypeVar("Owner", bound=TableDesc | ViewDesc)
 

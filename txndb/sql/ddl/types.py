@@ -9,11 +9,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 LABEL_BYTES_MAX = 63
 GAP = 1 << 32

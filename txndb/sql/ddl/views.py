@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.queries import QueryBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
@@ -24,7 +25,6 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
-from txndb.sqlstate import SqlState
 
 
 def _columns(

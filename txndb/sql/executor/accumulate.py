@@ -13,7 +13,7 @@ from functools import reduce
 from operator import itemgetter
 from typing import Any
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Codegen

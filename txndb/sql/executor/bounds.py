@@ -16,8 +16,8 @@ from itertools import islice, product
 from math import prod
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder, prefix_end
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec

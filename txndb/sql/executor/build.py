@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
 from txndb.sql.catalog.snapshot import Catalog

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from functools import partial
 from typing import Final, cast
 
-from txndb.datum import Datum
 from txndb.encoding.keys import prefix_end
 from txndb.errors import LockTimeoutError
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, reshaper

@@ -26,10 +26,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.functions import source_namespace
 from txndb.sql.bridge import require_yield_points, yield_point
 from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
@@ -94,7 +95,6 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 Row = tuple[Datum, ...]

@@ -6,8 +6,8 @@ those with n below `taken` have been used.
 
 from __future__ import annotations
 
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.versions import Since
 
 OldCounter = int | tuple[int, int, bool]
 

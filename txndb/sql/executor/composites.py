@@ -11,9 +11,9 @@ from functools import partial
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.rows import RowDecoder, RowEncoder, pack_row, reader, written
 from txndb.encoding.values import BoundedArray, with_bounds
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ColumnDesc
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.types.core import ROW_TYPES, type_by_oid

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
-from txndb.datum import Datum
-from txndb.memory import MemoryBudget, MemoryKind, Reservation
+from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred

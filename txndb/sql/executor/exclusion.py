@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, cast
 
-from txndb.datum import Datum
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql.catalog.descriptors import column_type, table_fields
 from txndb.sql.executor.codegen import Row
@@ -26,7 +27,6 @@ from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
 from txndb.sql.types.ordering import group_key
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn
 
 Entry = tuple[bool, Row]

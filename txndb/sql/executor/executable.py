@@ -12,8 +12,8 @@ from itertools import islice
 from math import dist
 from typing import Any, Final, TypeVar
 
-from txndb.datum import Datum
 from txndb.errors import InternalError
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged, interruptible, is_bridged, requirement_count, steps_taken
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.by_key import reads_table
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext

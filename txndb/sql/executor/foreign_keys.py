@@ -17,10 +17,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import keys_encoder
 from txndb.errors import InternalError, SqlError, sql_error
-from txndb.limits import KEY_BYTES_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type, table_fields
 from txndb.sql.catalog.snapshot import Catalog
@@ -33,7 +34,6 @@ from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import CITEXT, MONEY
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, existence_key_of
 from txndb.txn.coordinator import Transaction
 

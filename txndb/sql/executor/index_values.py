@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix
 from txndb.encoding.rows import row_codec
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.types.core import type_by_oid

@@ -15,13 +15,13 @@ from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_bytes, encode_int, index_prefix, prefix_end
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.types import gin_keys, range_keys
 from txndb.sql.types.core import type_by_oid
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Span
 
 PRESENT: Final = b"\x01"

@@ -17,9 +17,9 @@ from typing import Any, Final, NoReturn, TypeVar
 from zlib import crc32
 
 from txndb.errors import InternalError, sql_error
-from txndb.memory import MemoryBudget, Reservation, Scratch
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryBudget, Reservation, Scratch
 from txndb.sql.executor.sizes import rows_bytes, stable_hash, value_bytes
-from txndb.sqlstate import SqlState
 
 C = TypeVar("C", bound=type)
 

@@ -7,8 +7,8 @@ from itertools import compress
 from math import inf
 from typing import Any
 
-from txndb.datum import Datum
 from txndb.encoding.rows import join_rows, rows_apart
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.vector_index import code_distances
 from txndb.sql.types.core import FLOAT8
 from txndb.sql.types.embeddings import Array, distance, distances, numpy

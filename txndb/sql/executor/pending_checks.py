@@ -9,6 +9,7 @@ from typing import Final
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
@@ -23,7 +24,6 @@ from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.triggers import fire_deferred
 from txndb.sql.executor.writer import in_turns, read_index_values, txn_of, unique_violation
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 WINDOW_BYTES: Final = 8 * 1024 * 1024

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PublicationDesc, TableDesc
 from txndb.sql.catalog.inheritance import positions_in
 from txndb.sql.catalog.publications import identity_columns, publications_of, published_as, replica_identity
@@ -14,7 +15,6 @@ from txndb.sql.executor import transient_rows
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.transactions import PointTxn
-from txndb.sqlstate import SqlState
 from txndb.txn.coordinator import Transaction
 
 _VERBS: Final = {"UPDATE": "update", "DELETE": "delete from"}

@@ -20,10 +20,10 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.columns import ColumnSpec, DecodedColumns, column_reader
 from txndb.encoding.generated import define
 from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.executor.accumulate import initial_source, step_lines
 from txndb.sql.executor.codegen import Codegen

@@ -17,13 +17,13 @@ from itertools import chain, filterfalse
 from typing import Final
 
 from txndb.errors import InternalError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.executor.spool import Spool
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.buffer.key_set import KeySet
-from txndb.versions import Since
 
 KeysOf = Callable[[Rows], list[bytes]]
 SEEN_BYTES_MAX: Final = 4 * 1024 * 1024

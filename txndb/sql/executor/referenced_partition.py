@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.partition_bounds import bounds_of

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.statement_snapshot import WrittenRows

@@ -28,10 +28,11 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.rows import part_type, reader, written
 from txndb.errors import InternalError, TxndbError
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.coerce import relabel
@@ -62,7 +63,6 @@ from txndb.sql.plan.expr import (
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
-from txndb.versions import Since
 
 A = ParamSpec("A")
 T = TypeVar("T")

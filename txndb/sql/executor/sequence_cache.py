@@ -22,14 +22,14 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sql.executor import compat
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run
-from txndb.versions import Since
 
 T = TypeVar("T")
 

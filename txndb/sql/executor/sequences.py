@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc
@@ -18,7 +19,6 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
-from txndb.sqlstate import SqlState
 
 
 class SequenceState:

@@ -9,7 +9,7 @@ from sys import getsizeof
 from typing import Any, Final
 from zlib import crc32
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 
 BATCH_BYTES: Final = 1024 * 1024
 """An operator that makes new values ends its batch with the row that exceeds this size."""

@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from txndb.memory import MemoryBudget, MemoryKind
+from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.executor.memory import LastingAccount, Ref, spilled_by_reference
 

@@ -14,7 +14,7 @@ from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
 
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.memory import PART_ROWS, AccountShare, MemoryAccount, Ref, spilled_by_reference
 from txndb.sql.executor.sizes import (

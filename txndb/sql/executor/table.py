@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, NoReturn
 
-from txndb.datum import Datum
 from txndb.encoding.keys import (
     NULL,
     NULL_DESC,
@@ -27,6 +26,8 @@ from txndb.encoding.keys import (
 )
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.key_versions import has_outdated_keys
@@ -38,7 +39,6 @@ from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.access_paths import stored_positions
 from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
-from txndb.sqlstate import SqlState
 
 Row = tuple[Datum, ...]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import parents_of, positions_in, reshaper
@@ -15,7 +16,6 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.referential_actions import ReferentialAction, action_of, deletes_commute
 from txndb.sql.executor.row_checks import RowChecks
 from txndb.sql.executor.writer import is_assigned, is_referenced
-from txndb.sqlstate import SqlState
 
 KeySource = tuple[bytes, bool]
 """The prefix of a referenced index, and whether its rows are updated. It determines which keys are removed."""

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Container, Mapping, Sequence
 from typing import Protocol
 
 from txndb.errors import InternalError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.txn.api import Lock, LockMark, Txn
 from txndb.txn.coordinator import Transaction
 

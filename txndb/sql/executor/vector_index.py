@@ -19,9 +19,9 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_int, prefix_end
 from txndb.encoding.rows import pack_row
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.inverted import EntryCodec
 from txndb.sql.types.embeddings import Array, check_dimensions, dimensions, load, measure, numpy

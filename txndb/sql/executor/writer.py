@@ -20,9 +20,10 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Seque
 from itertools import groupby
 from operator import is_not, itemgetter
 
-from txndb.datum import Datum
 from txndb.errors import InternalError, SqlError, sql_error
-from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
@@ -36,7 +37,6 @@ from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.sql.types.context import EvalContext
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, existence_key_of
 
 Write = tuple[bytes, bytes]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.types.core import ACLITEM, BOOL, array_of
-from txndb.sqlstate import SqlState
 
 _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
 _ITEM: Final = re.compile(rf"{_NAME}=((?:[arwdDxtXUCTc]\*?)*)/{_NAME}")

@@ -14,9 +14,10 @@ from functools import lru_cache, partial
 from operator import mul
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Aggregate,
     Builtin,
@@ -52,7 +53,6 @@ from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, sort_key
 from txndb.sql.types.text import strings
 from txndb.sql.types.textio import text_formatter
-from txndb.sqlstate import SqlState
 
 ELEMENTS_MAX: Final = 16 * 1024 * 1024
 """The size limit of computed arrays. A query that keeps doubling one must not fill the node's memory."""

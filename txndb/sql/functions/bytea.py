@@ -7,13 +7,13 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
 from txndb.sql.types.encodings import Decoder, Encoding, encode, find_encoding
 from txndb.sql.types.text import patterns, strings
-from txndb.sqlstate import SqlState
 
 
 def _checked_index(size: int, index: int) -> int:

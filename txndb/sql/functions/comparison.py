@@ -8,7 +8,7 @@ from functools import partial
 from itertools import permutations
 from typing import Any, Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,
     Function,

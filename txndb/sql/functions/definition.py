@@ -13,7 +13,7 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any, Literal
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import TEXT, SqlType
 

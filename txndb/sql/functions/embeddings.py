@@ -6,13 +6,13 @@ import math
 from collections.abc import Iterator
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, skip_null
 from txndb.sql.types import embeddings
 from txndb.sql.types.core import BIT, FLOAT8, HALFVEC, INT4, VARBIT, VECTOR, SqlType
 from txndb.sql.types.embeddings import DISTANCES, dimensions, distance, elementwise, load, make
-from txndb.sqlstate import SqlState
 
 
 def _norm(value: bytes) -> float:

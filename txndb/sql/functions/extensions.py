@@ -11,6 +11,8 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.functions import embeddings, hstore, ltree, passwords, unaccent, uuids
 from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
@@ -20,8 +22,6 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 _RANDOM_BYTES_MAX: Final = 1024

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.core import (
     BPCHAR,

@@ -14,6 +14,7 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.representations import INT4, parse_bool
@@ -21,7 +22,6 @@ from txndb.sql.types.search import matching, queries, words
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import Vector
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
-from txndb.sqlstate import SqlState
 
 STEPS_MAX: Final = 200_000
 _OPTION: Final = re.compile(r"""[\s,]*+([^\s=,]++)\s*+=\s*+("(?>[^"]|"")*+"|'(?>[^']|'')*+'|[^\s,]++)""")

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from json.encoder import encode_basestring
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,
     Function,
@@ -27,7 +28,6 @@ from txndb.sql.types.nested.records import class_of, field_names, field_types
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.textio import text_formatter, text_parser
-from txndb.sqlstate import SqlState
 
 POPULATING: Final = ("#=", "populate_record")
 """The names of the operator and the function that set a row's fields from an hstore.

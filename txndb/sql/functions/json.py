@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.functions import json_build as build
 from txndb.sql.functions.definition import (
     Aggregate,

@@ -14,8 +14,9 @@ from collections.abc import Callable
 from json.encoder import encode_basestring
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Types
 from txndb.sql.large_values import (
     PART_BYTES,
@@ -44,7 +45,6 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested.records import field_names, field_types
 from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.textio import text_formatter
-from txndb.sqlstate import SqlState
 
 Writer = Callable[[Datum], str]
 Finish = Callable[[str], str]

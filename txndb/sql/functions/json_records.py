@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -18,7 +19,6 @@ from txndb.sql.types.json.access import items, json_plain, members, must_be, ope
 from txndb.sql.types.json.text import canonical
 from txndb.sql.types.nested.records import Record, class_of
 from txndb.sql.types.textio import text_parser
-from txndb.sqlstate import SqlState
 
 ROW_FUNCTIONS: Final = {
     "json_to_record": (JSON, False),

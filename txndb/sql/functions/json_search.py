@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.headlines import headline
 from txndb.sql.large_values import joined, pause
 from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sql.types.search import words
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
-from txndb.sqlstate import SqlState
 
 _STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
 _TOKEN: Final = re.compile(

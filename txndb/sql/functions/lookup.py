@@ -13,8 +13,9 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.comparison import WORDS, compare_records
 from txndb.sql.functions.definition import (
     Aggregate,
@@ -32,7 +33,6 @@ from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import ANY, UNKNOWN, SqlType, all_types, array_of, element_of, format_type
 from txndb.sql.types.ordering import elements, sort_key
-from txndb.sqlstate import SqlState
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)

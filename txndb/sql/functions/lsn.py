@@ -6,11 +6,11 @@ from decimal import ROUND_HALF_UP, Decimal
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function, Operator, swapped
 from txndb.sql.types.core import NUMERIC, PG_LSN
 from txndb.sql.types.lsn import LSN_MAX, from_datum, to_datum
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 
 def _from_numeric(number: Decimal) -> bytes:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, Operator, identity, swapped
 from txndb.sql.large_values import paced
 from txndb.sql.types.core import BOOL, INT4, LQUERY, LTREE, LTXTQUERY, TEXT, SqlType, array_of
 from txndb.sql.types.ltree import labels_of, matches_pattern, matches_search, parse_path
-from txndb.sqlstate import SqlState
 
 Test = Callable[[Datum, Datum], bool]
 

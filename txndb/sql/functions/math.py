@@ -8,8 +8,9 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.arithmetic import range_checked
 from txndb.sql.functions.definition import Builtin, Function, Implementation
 from txndb.sql.functions.seeded_random import set_seed
@@ -17,7 +18,6 @@ from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mo
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, VOID
 from txndb.sql.types.numeric import decimals, numericmath
-from txndb.sqlstate import SqlState
 
 FACTORIAL_MAX: Final = 32_177
 """The factorial of a larger number does not fit in a NUMERIC."""

@@ -11,14 +11,14 @@ from functools import partial
 from itertools import groupby, islice
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.definition import Aggregate, Builtin, Generic
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.ordering import group_key
-from txndb.sqlstate import SqlState
 
 
 def _gather(state: list[Datum] | None, value: Datum, fraction: Datum = None) -> list[Datum]:

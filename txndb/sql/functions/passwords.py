@@ -8,10 +8,10 @@ from hashlib import md5
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import EvalContext
-from txndb.sqlstate import SqlState
 
 COST_MAX: Final = 12
 """The highest bcrypt cost allowed. At this cost a hash blocks the event loop for 0.25 s, and each increment doubles

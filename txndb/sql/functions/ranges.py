@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, collect, skip_null, swapped
 from txndb.sql.types.core import BOOL, MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType, type_by_oid
 from txndb.sql.types.nested import multiranges, ranges

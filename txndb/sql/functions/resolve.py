@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol, TypeVar
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.collations import derived
 from txndb.sql.types.core import (
@@ -38,7 +39,6 @@ from txndb.sql.types.core import (
     find_type,
     type_by_oid,
 )
-from txndb.sqlstate import SqlState
 
 UNKNOWN_OID: Final = UNKNOWN.oid
 POLYMORPHIC: Final = frozenset(

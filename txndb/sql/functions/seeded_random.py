@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
-from txndb.sqlstate import SqlState
 
 _MASK: Final = 2**64 - 1
 _FRACTION_BITS: Final = 52

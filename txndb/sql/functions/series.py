@@ -8,13 +8,13 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, SetFunction
 from txndb.sql.types.arithmetic import timestamptz_add_interval
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TIMESTAMP, TIMESTAMPTZ
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamp
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 
 def _ascends(step: int | Decimal) -> bool:

@@ -9,8 +9,9 @@ from typing import Final
 
 import regex
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,
     Function,
@@ -40,7 +41,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text import identifiers, patterns, strings
 from txndb.sql.types.textio import text_formatter
-from txndb.sqlstate import SqlState
 
 CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {CACHED_LENGTH_MAX} else long_text(_t))"
 

@@ -7,8 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.functions import json_search
 from txndb.sql.functions.definition import (
     Builtin,
@@ -42,7 +43,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
-from txndb.sqlstate import SqlState
 
 
 def _join(sign: str, a: str, b: str) -> str:

@@ -13,10 +13,10 @@ from functools import cache
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.core import REGDICTIONARY, TEXT
 from txndb.sql.types.search.words import UNACCENT
-from txndb.sqlstate import SqlState
 
 _REGULAR: Final = """
 c0-19e 1a0-1e1 1e4-1fb 200-21f 221 224-249 24c-2ab 300-362 386-3ce 1d00-1d0f 1d18-1d22 1d6b-1d99 1e00-1e9a 1ea0-1f70

@@ -8,12 +8,12 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import INT2, INTERVAL, TEXT, TIMESTAMPTZ, UUID
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamptz
-from txndb.sqlstate import SqlState
 
 _V1_TICKS_BEFORE_2000: Final = 0x01B21DD213814000 + UNIX_EPOCH_US * 10
 """Version 1 counts units of 100 ns since 15 October 1582."""

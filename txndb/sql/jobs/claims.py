@@ -17,7 +17,8 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import RetryError, TxndbError, best_effort
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp
 from txndb.sql.jobs.records import (
     CLOCKS_APART_US,
     DETAILS_SLOT,
@@ -33,7 +34,6 @@ from txndb.sql.jobs.records import (
     state_key,
     state_span,
 )
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
 

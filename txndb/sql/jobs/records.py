@@ -23,10 +23,10 @@ import msgspec
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp
 from txndb.sql.backup.protected_timestamps import job_protected_timestamp_key
 from txndb.sql.catalog.store import JOBS, garbage_key, take_block
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 

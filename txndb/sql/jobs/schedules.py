@@ -11,8 +11,8 @@ from cronsim import CronSim, CronSimError
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.jobs.records import CLOCKS_APART_US, SCHEDULES, JobOwner, id_key
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.values import Interval
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.jobs.records import JobRecord, Status, read_job, read_jobs

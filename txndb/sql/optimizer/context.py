@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.catalog.virtual import SessionInfo

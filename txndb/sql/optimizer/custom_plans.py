@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.values import ParameterEstimate

@@ -9,7 +9,7 @@ from functools import cached_property
 from itertools import accumulate
 from typing import Any, Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.statistics import ColumnStatistics
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import group_key, sort_key

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile

@@ -9,7 +9,8 @@ from typing import Any, cast
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.limits import TARGETS_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import TARGETS_MAX
 from txndb.sql.binder.calls import bind_routine, has_side_effects
 from txndb.sql.binder.child_tables import bind_child_tables
 from txndb.sql.binder.dml import BoundDml, DmlBinder
@@ -59,7 +60,6 @@ from txndb.sql.plan.physical import (
 )
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import TEXT
-from txndb.sqlstate import SqlState
 
 _LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 

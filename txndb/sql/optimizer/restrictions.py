@@ -10,8 +10,8 @@ from operator import lt
 
 import msgspec
 
-from txndb.datum import Datum
-from txndb.kinds import Kind
+from txndb.primitives.datum import Datum
+from txndb.primitives.kinds import Kind
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.calls import result_type
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.collations import find_collation, under_collation
@@ -49,7 +50,6 @@ from txndb.sql.types.core import (
     row_type,
     type_by_oid,
 )
-from txndb.sqlstate import SqlState
 
 TRIGGER_VARIABLES: Final = {
     "tg_name": NAME,

@@ -7,7 +7,7 @@ from functools import partial
 from math import prod
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.optimizer.distribution import NULL_FRACTION_DEFAULT, Distribution

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import InternalError, TxndbError
+from txndb.primitives.datum import Datum
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.lexical import LINE_COMMENT, SPACE, block_comment_end
+from txndb.text.lexical import LINE_COMMENT, SPACE, block_comment_end
 
 TEXT_CHARS_MAX: Final = 256 * 1024
 COMMENTS_MAX: Final = 256

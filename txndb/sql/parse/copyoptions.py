@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 CopySetting = tuple[str, Any, int]
 """An option as it is written: name, value, position."""

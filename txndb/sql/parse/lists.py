@@ -26,11 +26,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.datum import Datum
-from txndb.lexical import IN_WORD, SPACE, STRING_PART, WORD, bracketed
-from txndb.limits import PARAMETERS_MAX
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import BOOL, INT2, INT4, INT8, INTEGER_OIDS, TEXT
+from txndb.text.lexical import IN_WORD, SPACE, STRING_PART, WORD, bracketed
 
 TEXT_CHARS_MAX: Final = 1024 * 1024
 """The longest text that is folded. The regular expressions cannot be interrupted."""

@@ -24,11 +24,11 @@ from typing import Final
 
 import msgspec
 
-from txndb import limits
-from txndb.lexical import SPACE
+from txndb.resources import limits
 from txndb.sql.parse.lifting import Lifting, confirm_lifting
 from txndb.sql.parse.shapes import Literal, shorten, split_literals
 from txndb.sql.parse.tokens import check_length
+from txndb.text.lexical import SPACE
 
 UNSHORTENED_LITERALS_MAX: Final = 32
 """A statement with more literals probably has a list, whose length differs the next time."""

@@ -18,8 +18,9 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, lalr
 from txndb.sql.parse.actions.context import ParseContext
@@ -27,7 +28,6 @@ from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, tokenize
-from txndb.sqlstate import SqlState
 
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _DDL_VERBS: Final = words("create drop alter")

@@ -19,12 +19,12 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Final, NamedTuple
 
-from txndb import limits
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
 from txndb.sql.types.numeric.decimals import negate
-from txndb.sqlstate import SqlState
 
 OR, AND, NOT, IS, COMPARISON, LIKE, OPERATOR, ADD, MULTIPLY, POWER, AT, COLLATE, SIGN, CAST = range(1, 15)
 _NEVER: Final = 0

@@ -13,8 +13,11 @@ from typing import Final
 
 import msgspec
 
-from txndb import limits
-from txndb.lexical import (
+from txndb.resources import limits
+from txndb.sql.bridge import yield_point
+from txndb.sql.parse.precedence import number
+from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
+from txndb.text.lexical import (
     CONTINUATION,
     IN_WORD,
     LINE_COMMENT,
@@ -27,9 +30,6 @@ from txndb.lexical import (
     bracketed,
     code_start,
 )
-from txndb.sql.bridge import yield_point
-from txndb.sql.parse.precedence import number
-from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 
 STRING_MARK: Final = "\0"
 INTEGER_MARK: Final = "\1"

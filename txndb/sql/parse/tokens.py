@@ -20,9 +20,12 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from txndb import limits
 from txndb.errors import SqlError, sql_error
-from txndb.lexical import (
+from txndb.errors.sqlstate import SqlState
+from txndb.resources import limits
+from txndb.sql.bridge import yield_point
+from txndb.sql.parse.keywords import KEYWORDS
+from txndb.text.lexical import (
     CONTINUATION,
     DOLLAR_QUOTE,
     ESCAPE_STRING_PART,
@@ -35,9 +38,6 @@ from txndb.lexical import (
     WORD,
     block_comment_end,
 )
-from txndb.sql.bridge import yield_point
-from txndb.sql.parse.keywords import KEYWORDS
-from txndb.sqlstate import SqlState
 
 IDENTIFIER_BYTES_MAX: Final = 63
 

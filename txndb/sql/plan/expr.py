@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql import functions
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import SqlType

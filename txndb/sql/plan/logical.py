@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from txndb.kinds import Kind
+from txndb.primitives.kinds import Kind
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.partition_bounds import PartitionBounds

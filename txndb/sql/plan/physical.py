@@ -11,8 +11,8 @@ from typing import Final, Literal, Protocol
 
 import msgspec
 
-from txndb.datum import Datum
-from txndb.kinds import Kind
+from txndb.primitives.datum import Datum
+from txndb.primitives.kinds import Kind
 from txndb.sql.catalog.columnar import CopiedTable
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import SessionInfo, VirtualTable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType

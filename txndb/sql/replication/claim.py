@@ -10,11 +10,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import OutcomeUnknownError, UnavailableError, best_effort, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import STOPPING, Slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.replication.slots import commit_alone, confirmed_up_to, lock_for_reading
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, ReadView, Txn
 
 STORE_INTERVAL_S: Final = 1.0

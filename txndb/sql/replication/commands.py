@@ -6,10 +6,10 @@ import re
 from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse.tokens import fold, truncate_identifier
 from txndb.sql.replication.plugin import Options
 from txndb.sql.types.lsn import parse_lsn
-from txndb.sqlstate import SqlState
 
 COMMAND_LENGTH_MAX: Final = 1024 * 1024
 _PHYSICAL: Final = ("BASE_BACKUP", "TIMELINE_HISTORY", "READ_REPLICATION_SLOT")

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.ids import Timestamp, physical_us
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.catalog.descriptors import Descriptor, PublicationDesc, TableDesc
 from txndb.sql.catalog.publications import (
     identity_columns,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from txndb.ids import RangeId, Timestamp
+from txndb.primitives.ids import RangeId, Timestamp
 from txndb.storage.changes import Change
 from txndb.txn.api import Span
 

@@ -13,8 +13,9 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.slots import Slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import CatalogContext, SessionEvalContext
@@ -28,7 +29,6 @@ from txndb.sql.replication.positions import current_lsn, done_us, end_of, xid_of
 from txndb.sql.replication.stream import Stream, StreamServices, Transaction
 from txndb.sql.types.core import BOOL, BYTEA, INT4, NAME, PG_LSN, RECORD, TEXT, VOID, XID
 from txndb.sql.types.lsn import format_lsn, from_datum, to_datum
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 
 T = TypeVar("T")

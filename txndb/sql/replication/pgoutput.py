@@ -9,8 +9,9 @@ from functools import cached_property
 from itertools import chain
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     PublicationDesc,
@@ -42,7 +43,6 @@ from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import USER_TYPES, type_by_oid, type_owner
 from txndb.sql.types.encodings import UTF8
 from txndb.sql.types.textio import text_encoder
-from txndb.sqlstate import SqlState
 
 PROTOCOL_VERSIONS: Final = ("1", "2", "3")
 FIRST_DESCRIBED_OID: Final = 10_000

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.names import CatalogNames
@@ -16,7 +17,6 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionEvalContext
 from txndb.sql.executor.table import Row
 from txndb.sql.types.core import BOOL
 from txndb.sql.types.encodings import UTF8, Encoding, encode
-from txndb.sqlstate import SqlState
 
 INSERT: Final = "insert"
 UPDATE: Final = "update"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.ids import LOGICAL_MASK, Timestamp, make_timestamp, physical_us
+from txndb.primitives.ids import LOGICAL_MASK, Timestamp, make_timestamp, physical_us
 from txndb.txn.api import KV
 
 LSNS_PER_US: Final = 2048

@@ -10,7 +10,9 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.catalog.activity import SlotUse
 from txndb.sql.catalog.slots import Slot, delete_slot, lock_inactive_slot, put_slot, read_slot, read_slots
@@ -23,10 +25,8 @@ from txndb.sql.replication.plugin import Options, Plugin, PluginContext
 from txndb.sql.replication.positions import current_lsn, done_us, end_of
 from txndb.sql.replication.published import is_publishable
 from txndb.sql.replication.text_output import TextOutput
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
-from txndb.versions import Since
 
 T = TypeVar("T")
 PLUGINS: Final[dict[str, Callable[[PluginContext, Options], Plugin]]] = {

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.encoding.keys import decode_table_prefix
-from txndb.ids import TIMESTAMP_MAX, Timestamp, physical_us
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.transient_rows import decode_transient, transient_span
 from txndb.sql.replication.epochs import Epoch, primary_span, spans_of

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.encoding.values import Interval
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState, SlotUse
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID

@@ -18,8 +18,9 @@ from itertools import chain, groupby, islice, pairwise
 from typing import Final, Protocol
 
 from txndb.errors import SnapshotTooOldError, sql_error
-from txndb.ids import Timestamp, physical_us
-from txndb.memory import MemoryBudget
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryBudget
+from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.slots import Slot, invalid_slot
@@ -33,7 +34,6 @@ from txndb.sql.replication.slots import PLUGINS
 from txndb.sql.replication.sorting import Group, Phase, SortedChanges
 from txndb.sql.replication.unique_order import PAGE_ROWS, UniqueOrder, constraining_indexes, in_pages
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Span
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 

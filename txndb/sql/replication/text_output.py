@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.names import stored_type_name
 from txndb.sql.catalog.replacements import Truncation

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.index_values import IndexValues, virtual_inputs
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec

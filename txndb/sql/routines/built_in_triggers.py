@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.search import words
-from txndb.sqlstate import SqlState
 
 
 def update_search_column(firing: TriggerEvent) -> Record:

@@ -17,7 +17,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from txndb.datum import Datum
 from txndb.errors import (
     FeatureNotSupportedError,
     LimitError,
@@ -27,6 +26,8 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
@@ -52,7 +53,6 @@ from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 from txndb.txn.api import ReadView
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.coerce import coerce_explicitly
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.fields import all_fields, unless_null

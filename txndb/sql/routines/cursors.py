@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import cast
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait
 from txndb.sql.executor.stores import RowStore
 from txndb.sql.parse import ast
@@ -20,7 +21,6 @@ from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.types.core import INT4, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of
-from txndb.sqlstate import SqlState
 
 
 def open_cursor(frame: Activation, step: pl.Open) -> None:

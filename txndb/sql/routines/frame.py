@@ -8,8 +8,9 @@ from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.calls import gives_whole_result
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.fields import with_field
@@ -33,7 +34,6 @@ from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 
 class StatementOutcome(NamedTuple):

@@ -11,8 +11,9 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
-from txndb.datum import Datum
 from txndb.errors import TxndbError, drop_tracebacks, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.signatures import signature_of
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
@@ -26,7 +27,6 @@ from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import BOOL, INT8, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Leaving = pl.Jump | pl.Return | None
 

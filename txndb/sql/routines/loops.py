@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait
 from txndb.sql.executor.codegen import Row
 from txndb.sql.parse import ast
@@ -15,7 +16,6 @@ from txndb.sql.types.core import INT4, element_of
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:

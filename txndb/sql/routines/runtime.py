@@ -10,9 +10,10 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.inline_subqueries import InlineQuery
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
@@ -38,7 +39,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import TRIGGER, VOID
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

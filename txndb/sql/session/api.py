@@ -7,8 +7,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import TxndbError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import OutputColumn

@@ -7,8 +7,9 @@ from functools import lru_cache
 from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
-from txndb.memory import Owner
-from txndb.scheduler import Tenant
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import Owner
+from txndb.resources.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import Notice
@@ -21,7 +22,6 @@ from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.wait_notices import NOTICE_AFTER_US
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sqlstate import SqlState
 
 QUERY_CHARS: Final = 1023
 

@@ -19,8 +19,10 @@ from txndb.errors import (
     best_effort,
     sql_error,
 )
-from txndb.ids import Timestamp
-from txndb.limits import EXPORTED_SNAPSHOTS_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
+from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.activity import TransactionCounts
 from txndb.sql.catalog.buckets import new_bucket_starts
@@ -39,9 +41,7 @@ from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.sql.statistics.cache import TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
-from txndb.sqlstate import SqlState
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
-from txndb.versions import Since
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The weak isolation levels. All other levels run with strict serializability."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.parse.ast.cluster import NodeAction
 
 

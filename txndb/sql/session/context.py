@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol, cast
 
-from txndb.datum import Datum
-from txndb.memory import MemoryKind
-from txndb.scheduler import Flow
+from txndb.memory.budget import MemoryKind
+from txndb.primitives.datum import Datum
+from txndb.resources.scheduler import Flow
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope

@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows

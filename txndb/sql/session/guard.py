@@ -29,6 +29,7 @@ from txndb.errors import (
     SessionTimeoutError,
     TxndbError,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     CHARGED,
 )
@@ -37,7 +38,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 CANCEL_AGAIN_S: Final = 0.05

@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from txndb.errors import TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import RoleDesc, plain_role
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.session.search_path import SearchPath
 from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
-from txndb.sqlstate import SqlState
 
 
 class Identity:

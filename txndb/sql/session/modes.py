@@ -11,15 +11,15 @@ from collections.abc import Sequence
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.parse import ast
 from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.transactions import Transactions
-from txndb.sqlstate import SqlState
 
 
 async def open_block(

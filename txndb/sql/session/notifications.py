@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, NamedTuple, Protocol, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.types.core import TEXT, VOID
-from txndb.sqlstate import SqlState
 from txndb.txn.api import KV
-from txndb.versions import Since
 
 PAYLOAD_BYTES_MAX: Final = 7_999
 CHANNEL_BYTES_MAX: Final = 63

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse
@@ -19,7 +20,6 @@ from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 from txndb.sql.types.casts import Coercion, find_cast
 from txndb.sql.types.core import SqlType, type_owner
-from txndb.sqlstate import SqlState
 
 
 async def checked_for_bind(

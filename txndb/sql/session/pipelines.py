@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import InternalError, LockTimeoutError, TxndbError
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, may_run_as_set
 from txndb.sql.executor.read_committed import RestartStatementError
 from txndb.sql.session.api import Result, command_tag

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
+from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
 
 _PIECE: Final = re.compile(
     rf"{QUOTED_OR_COMMENT}|(?P<number>[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)|\$[0-9]++|{WORD}|{SPACE}++|."

@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from txndb.datum import Datum
 from txndb.errors import TxndbError, sql_error
-from txndb.memory import Owner
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import Owner
+from txndb.primitives.datum import Datum
 from txndb.ranges.contention import ContentionLog
-from txndb.scheduler import Tenant
+from txndb.resources.scheduler import Tenant
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.snapshot import Catalog
@@ -20,7 +21,6 @@ from txndb.sql.catalog.virtual import CatalogContext, ClusterSessions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.session.api import Notice
 from txndb.sql.types.core import BOOL, INT4, INT8, array_of
-from txndb.sqlstate import SqlState
 
 POLL_INTERVAL_S: Final = 0.05
 BLOCKERS_REUSE_S: Final = 0.1

@@ -17,9 +17,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.ids import Timestamp
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import CannotWaitError, interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
@@ -39,7 +40,6 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.transactions import Transactions
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

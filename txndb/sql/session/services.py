@@ -6,8 +6,9 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Final, Generic, Protocol, TypeVar
 
-from txndb.memory import MemoryBudget
-from txndb.scheduler import Scheduler
+from txndb.memory.budget import MemoryBudget
+from txndb.releases.versions import RELEASE
+from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.leases import CatalogLeases
@@ -39,7 +40,6 @@ from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
-from txndb.versions import RELEASE
 
 PROCESSES_MAX: Final = (1 << 20) - 1
 PROCESS_ID_NODES: Final = 1 << 11

@@ -26,9 +26,11 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, Protocol
 
-from txndb.datum import Datum
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
-from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
+from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.executor.execution_sets import may_run_as_set
@@ -63,8 +65,6 @@ from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
 """The utility statements that take the fast path inside a transaction block."""

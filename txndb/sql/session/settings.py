@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
 from txndb.sql.catalog.without_effect import warning
@@ -18,7 +19,6 @@ from txndb.sql.types.encodings import find_encoding
 from txndb.sql.types.search.words import CONFIGURATIONS
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.zones import fixed_zone, session_zone
-from txndb.sqlstate import SqlState
 
 _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 

@@ -19,8 +19,8 @@ import math
 from typing import Final
 
 from txndb.errors import LockTimeoutError, QueryCanceledError, RetryError, SessionTimeoutError, TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.session.settings import Settings
-from txndb.sqlstate import SqlState
 
 Bound = tuple[float, TxndbError]
 """A timeout: the seconds left and the error to raise."""

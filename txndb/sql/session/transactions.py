@@ -20,7 +20,7 @@ from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
 from txndb.errors import InternalError, OverloadedError, RetryError, TxndbError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.pending_checks import run_deferred_checks
 from txndb.sql.session.block import WEAK_LEVELS, Block, SavepointMark

@@ -10,10 +10,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.session.api import Notice
 from txndb.sql.session.registry import PendingWait, RegisteredSession, Sessions
-from txndb.sqlstate import SqlState
 
 NOTICE_AFTER_US: Final = 1_000_000
 IDLE_US_MIN: Final = 500_000

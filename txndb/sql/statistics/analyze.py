@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible, yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import storage_tables_of

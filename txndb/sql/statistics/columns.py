@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.rows import row_codec
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.statistics import ColumnStatistics
 from txndb.sql.executor.composites import with_composites

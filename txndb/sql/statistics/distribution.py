@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, column_type
 from txndb.sql.catalog.statistics import has_histogram

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from txndb.errors import DiskFullError
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases
@@ -21,7 +22,6 @@ from txndb.sql.statistics.sizes import FIRST_ENTRIES, RangeSizes, index_span, me
 from txndb.sql.statistics.store import read_columns, read_log, store_events
 from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, TableSize, after, last_columns
 from txndb.txn.api import KV, ReadView, Txn
-from txndb.versions import Since
 
 TABLES_PER_TRANSACTION: Final = 200
 BYTES_PER_TRANSACTION: Final = 64 * 1024

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from txndb.connection_strings import (
+from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.text.connection_strings import (
     CHOICES,
     PORT_MAX,
     POSTGRES_PORT,
@@ -22,8 +24,6 @@ from txndb.connection_strings import (
     parse_url,
     without_secrets,
 )
-from txndb.errors import SqlError, sql_error
-from txndb.sqlstate import SqlState
 
 CONNINFO_CHARS_MAX: Final = 8192
 DEFAULT_CONNECT_TIMEOUT_S: Final = "10"

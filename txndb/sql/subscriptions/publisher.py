@@ -6,13 +6,13 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.subscriptions.connection import Connection, PublisherError, TextRow
 from txndb.sql.subscriptions.pgoutput import Relation
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import INT8
 from txndb.sql.types.lsn import format_lsn, parse_lsn
 from txndb.sql.types.text.strings import quote_literal
-from txndb.sqlstate import SqlState
 
 ROW_FILTERS_SINCE: Final = 150_000
 """The `server_version_num` from which publications have column lists and row filters."""

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import ProtocolError, TxndbError
-from txndb.memory import MemoryBudget
+from txndb.memory.budget import MemoryBudget
 from txndb.sql.executor.spool import Spool
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.pgoutput import (

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,

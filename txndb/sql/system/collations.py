@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, DatabaseDesc
 from txndb.sql.catalog.names import CatalogNames, collation_name
 from txndb.sql.catalog.virtual import CatalogContext
@@ -14,7 +15,6 @@ from txndb.sql.system.relations import Row, View
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
-from txndb.sqlstate import SqlState
 
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:

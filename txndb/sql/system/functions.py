@@ -11,8 +11,9 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import (
@@ -88,7 +89,6 @@ from txndb.sql.types.encodings import ENCODINGS, character_bytes_max, find_encod
 from txndb.sql.types.network import parse_inet
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 _EPOCH_2000_US: Final = 946_684_800_000_000
 

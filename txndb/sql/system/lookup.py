@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.relations import Row
-from txndb.sqlstate import SqlState
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, function_qualifier
 from txndb.sql.catalog.names import CatalogNames, by_oid, split_name, split_signature
@@ -12,7 +13,6 @@ from txndb.sql.system.builtin import Builtins, Function, type_names
 from txndb.sql.system.functions import relation_name
 from txndb.sql.system.lookup import is_visible, namespace_name, rows_by
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 
 class BuiltinNames:

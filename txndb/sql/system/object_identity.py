@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
@@ -20,7 +21,6 @@ from txndb.sql.system.relations import Row, catalog_oid, read_relations
 from txndb.sql.types.core import DEFINITIONS, INT4, OID, TEXT, TEXT_ARRAY, SqlType, row_type
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 
 class Identity(NamedTuple):

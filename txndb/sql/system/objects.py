@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import SqlError
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.collations import recorded_collation
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
 from txndb.sql.binder.restorer import Restorer

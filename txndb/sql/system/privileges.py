@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, item_text, kind_of
 from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
@@ -22,7 +23,6 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.lookup import require_column, rows_by
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
-from txndb.sqlstate import SqlState
 
 _ASKED: Final = (
     ALL

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedTable, TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
@@ -18,7 +19,6 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.lookup import rows_by
 from txndb.sql.system.relations import Row, View, handle
 from txndb.sql.types.core import BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
-from txndb.sqlstate import SqlState
 
 _UNRESTRICTED: Final = PublishedTable(id=0, table_id=0)
 

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import InternalError
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog

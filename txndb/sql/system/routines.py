@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, type_prefix

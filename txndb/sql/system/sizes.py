@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import (
@@ -29,7 +30,6 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.functions import relations_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
-from txndb.sqlstate import SqlState
 
 _FORKS: Final = ("main", "fsm", "vm", "init")
 _TABLESPACES: Final = {1663: "pg_default", 1664: "pg_global"}

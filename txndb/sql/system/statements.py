@@ -7,7 +7,7 @@ from functools import partial
 from math import sqrt
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementCounts, StatementFilter, StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID

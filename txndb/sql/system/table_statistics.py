@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import SqlError
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, column_type

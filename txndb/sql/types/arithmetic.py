@@ -14,13 +14,13 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.casts import int2_of, int4_of, int8_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz, negate
 from txndb.sql.types.numeric.decimals import division_by_zero
 from txndb.sql.types.numeric.floats import to_single
-from txndb.sqlstate import SqlState
 
 
 def int2_overflow() -> NoReturn:

@@ -11,9 +11,10 @@ import struct
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     joined,
@@ -43,7 +44,6 @@ from txndb.sql.types.representations import (
     struct_decoder,
 )
 from txndb.sql.types.textio import text_decoder, text_encoder
-from txndb.sqlstate import SqlState
 
 _INT4: Final = struct.Struct("!i")
 _UINT4: Final = struct.Struct("!I")

@@ -20,10 +20,11 @@ from typing import Final, Literal
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
-from txndb.kinds import Kind
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import (
     PART_BYTES,
     paced,
@@ -40,7 +41,6 @@ from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.floats import numeric_to_single, to_single, toward_exact
 from txndb.sql.types.representations import parse_name, strip_blanks
 from txndb.sql.types.textio import text_formatter, text_parser
-from txndb.sqlstate import SqlState
 
 
 class Coercion(Kind):

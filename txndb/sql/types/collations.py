@@ -15,8 +15,8 @@ from zlib import crc32
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types import icu
-from txndb.sqlstate import SqlState
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""

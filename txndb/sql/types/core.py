@@ -20,15 +20,15 @@ from typing import Any, Final, ParamSpec
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.types import embeddings, hstore, ltree, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation, ValueKind
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 P = ParamSpec("P")
 

@@ -15,8 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float4
 from txndb.sql.types.representations import (
@@ -27,7 +28,6 @@ from txndb.sql.types.representations import (
 )
 from txndb.sql.types.typmods import Modifier
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 DIMENSIONS_MAX: Final = 16_000
 DISTANCES: Final = {"<->": "l2", "<#>": "ip", "<=>": "cosine", "<+>": "l1"}

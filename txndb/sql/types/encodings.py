@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import SqlError, sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 _BYTES_SHOWN_MAX: Final = 8
 

@@ -23,8 +23,8 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
+from txndb.primitives.datum import Datum
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower

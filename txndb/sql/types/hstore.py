@@ -8,8 +8,9 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,
     PART_BYTES,
@@ -28,7 +29,6 @@ from txndb.sql.types.representations import (
     parse_text_value,
 )
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 Pairs = dict[str, str | None]
 _QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'

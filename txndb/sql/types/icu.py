@@ -11,7 +11,7 @@ from functools import cache, cached_property, lru_cache
 from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))
 """ICU appends its major version to the names of its functions, except on macOS."""

@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 LSN_BYTES: Final = 8
 LSN_MAX: Final = 2**64 - 1

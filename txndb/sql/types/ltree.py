@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import paced, pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, decode_text
-from txndb.sqlstate import SqlState
 
 LEVELS_MAX: Final = 65535
 LABEL_CHARS_MAX: Final = 1000

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 _SHORT_FORMS: Final = re.compile(
     r"x{1,2}([:-])(x{1,2}\1){4}x{1,2}|x{6}[:-]?x{6}|x{4}([.-])x{4}\3x{4}".replace("x", "[0-9a-fA-F]")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from txndb.releases.versions import Since
 from txndb.sql.types import core as t
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.embeddings import DISTANCES
-from txndb.versions import Since
 
 VECTOR_METHODS: Final = ("hnsw", "ivfflat")
 

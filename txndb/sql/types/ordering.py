@@ -19,9 +19,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     paced,

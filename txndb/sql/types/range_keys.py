@@ -13,8 +13,8 @@ from bisect import bisect_right
 from math import inf
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_float, encode_int
+from txndb.primitives.datum import Datum
 from txndb.sql.types.nested import multiranges, ranges
 
 _WIDTHS: Final = (*(8.0**n for n in range(22)), inf)

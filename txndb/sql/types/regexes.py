@@ -20,10 +20,10 @@ from typing import Final, NamedTuple
 import regex
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     text_cache,
 )
-from txndb.sqlstate import SqlState
 
 Match = regex.Match[str]
 MATCH_S_MAX: Final = 0.5

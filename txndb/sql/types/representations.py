@@ -12,9 +12,10 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.kinds import Kind
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import (
     paced,
     pause,
@@ -32,7 +33,6 @@ from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, 
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors, words
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 Parser = Callable[[str, EvalContext], Datum]
 Formatter = Callable[[Datum], str]

@@ -12,8 +12,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
     BOOL,
@@ -61,7 +62,6 @@ from txndb.sql.types.representations import (
     format_identity,
     parse_text_value,
 )
-from txndb.sqlstate import SqlState
 
 
 def _reg_parser(kind: str) -> Parser:

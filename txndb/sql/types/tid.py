@@ -13,10 +13,10 @@ import struct
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import LimitError, sql_error
-from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
 
 Key = tuple[Datum, ...]
 

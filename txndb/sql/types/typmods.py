@@ -10,8 +10,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types import bits
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.numeric.decimals import (
@@ -19,7 +20,6 @@ from txndb.sql.types.numeric.decimals import (
     apply_numeric_typmod,
     numeric_precision_scale,
 )
-from txndb.sqlstate import SqlState
 
 CHARACTERS_MAX: Final = 10_485_760
 NUMERIC_PRECISION_MAX: Final = 1000

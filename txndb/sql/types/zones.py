@@ -22,8 +22,8 @@ from typing import Final
 from zoneinfo import ZoneInfo, available_timezones
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
-from txndb.sqlstate import SqlState
 
 _EPOCH: Final = datetime(2000, 1, 1)
 _EPOCH_UTC: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # noqa: UP017

@@ -29,7 +29,8 @@ from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import CorruptionError, DiskFullError, InternalError, StoreError
-from txndb.limits import (
+from txndb.raft.types import Entry
+from txndb.resources.limits import (
     LOG_CACHE_BYTES_MAX,
     LOG_RESERVE_BYTES,
     LOG_REWRITE_BYTES_MAX,
@@ -37,7 +38,6 @@ from txndb.limits import (
     LOG_SEGMENT_BYTES,
     LOG_SEGMENTS_MAX,
 )
-from txndb.raft.types import Entry
 from txndb.storage.disk import Disk, File
 from txndb.storage.raftlog import recovery
 from txndb.storage.raftlog.format import (

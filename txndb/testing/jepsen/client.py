@@ -26,7 +26,7 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.errors import OutcomeUnknownError, RetryError, SqlError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.testing.jepsen.channel import Channel, DriverChannel, StatementResult
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient

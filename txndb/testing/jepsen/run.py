@@ -30,7 +30,7 @@ import msgspec
 
 from txndb.checkers.history import History, Op
 from txndb.errors import StoreError, TxndbError
-from txndb.limits import STATEMENT_TIMEOUT_US
+from txndb.resources.limits import STATEMENT_TIMEOUT_US
 from txndb.sim.seeds import derive
 from txndb.testing.jepsen import disk, namespaces
 from txndb.testing.jepsen.client import UnknownOutcome, WireClient

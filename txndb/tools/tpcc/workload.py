@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from txndb.errors import SqlError
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 from txndb.tools.bench_client import Client
 from txndb.tools.connections import BenchConnection
 from txndb.tools.tpcc.consistency import violated_conditions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from txndb.memory import MemoryBudget, Owner
+from txndb.memory.budget import MemoryBudget, Owner
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 
 

@@ -19,8 +19,8 @@ from zlib import crc32
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.memory import Scratch
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import Scratch
 from txndb.txn.buffer.memtable import Writes, bytes_of
 
 BLOCK_WRITES_MAX = 256

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 
 from txndb.encoding.keys import KEY_MAX
-from txndb.memory import Scratch
+from txndb.memory.budget import Scratch
 from txndb.txn.buffer.memtable import Writes
 from txndb.txn.buffer.sorted_run import Layers, SortedRun, first_page_span
 

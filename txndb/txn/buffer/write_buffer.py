@@ -18,9 +18,9 @@ from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
 from txndb.errors import LimitError, RetryError
-from txndb.limits import NodeLimits
-from txndb.memory import MemoryBudget, MemoryKind, Owner, Reservation
+from txndb.memory.budget import MemoryBudget, MemoryKind, Owner, Reservation
 from txndb.ranges.api import Write, key_of
+from txndb.resources.limits import NodeLimits
 from txndb.txn.api import Span
 from txndb.txn.buffer.memtable import Memtable, Writes, bytes_of
 from txndb.txn.buffer.sorted_run import NO_EPOCH_LIMIT, PAGE_BYTES

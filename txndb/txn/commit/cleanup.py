@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import UnavailableError
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn import compat, held_locks, recovery
 from txndb.txn.attempt import Attempt

@@ -23,10 +23,11 @@ from operator import itemgetter
 from msgspec.structs import replace
 
 from txndb.errors import OutcomeUnknownError, TxndbError
-from txndb.ids import Timestamp, attempt_start, make_timestamp
-from txndb.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
+from txndb.primitives.ids import Timestamp, attempt_start, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.releases.versions import Since
+from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
 from txndb.txn import held_locks, optimistic_scan, recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
@@ -40,7 +41,6 @@ from txndb.txn.dispatch import RangeMoved
 from txndb.txn.gateway import Gateway, must_be_bounded, new_attempt_id
 from txndb.txn.locking import Locker, StoredValues
 from txndb.txn.state import CommitProtocol, Phase
-from txndb.versions import Since
 
 RENEWED_AFTER_US = OUTCOME_TTL_US // 10
 """A large transaction that is older than this commits under a new attempt id."""

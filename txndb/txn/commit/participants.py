@@ -14,10 +14,10 @@ from itertools import islice
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
-from txndb.ids import Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.scheduler import for_same_tenant
+from txndb.resources.scheduler import for_same_tenant
 from txndb.txn import recovery
 from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt, ResponseT

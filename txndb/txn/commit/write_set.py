@@ -8,8 +8,8 @@ from itertools import accumulate
 from operator import itemgetter
 
 from txndb.encoding.keys import KEY_MAX, TABLES, index_span_of
-from txndb.limits import ENTRY_WRITE_BYTES_MAX, ENTRY_WRITES_MAX
 from txndb.ranges import api
+from txndb.resources.limits import ENTRY_WRITE_BYTES_MAX, ENTRY_WRITES_MAX
 from txndb.txn.buffer.write_buffer import WriteBuffer
 
 SMALL_KEYS_MAX = 1024

@@ -24,7 +24,7 @@ from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.cluster.wire.messages import RaftEnvelope, YieldRequest
 from txndb.errors import InternalError
-from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft.types import (
     AnyMessage,
     Append,

@@ -8,11 +8,7 @@ from txndb.clock import Clock
 from txndb.cluster.environment import Environment
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store.slots import Slot
-from txndb.ids import RangeId, ReplicaId
-from txndb.limits import (
-    BULK_US,
-    GATHER_US,
-)
+from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft.core import Raft
 from txndb.raft.types import (
     Config,
@@ -25,6 +21,10 @@ from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
     RangeState,
+)
+from txndb.resources.limits import (
+    BULK_US,
+    GATHER_US,
 )
 from txndb.storage.raftlog import RaftLog
 

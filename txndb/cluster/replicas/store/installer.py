@@ -12,7 +12,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.errors import InternalError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.raft.types import (
     Ready,
     Snapshot,

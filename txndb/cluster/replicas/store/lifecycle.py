@@ -11,7 +11,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.errors import CorruptionError
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.replica import Replica

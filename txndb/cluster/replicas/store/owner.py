@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from txndb.cluster.wire.calls import RemoteHandle
 from txndb.cluster.wire.messages import Item, YieldRequest
-from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry

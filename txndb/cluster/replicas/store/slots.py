@@ -6,7 +6,7 @@ import asyncio
 
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.errors import InternalError
-from txndb.ids import RangeId
+from txndb.primitives.ids import RangeId
 from txndb.raft.types import (
     Ready,
 )

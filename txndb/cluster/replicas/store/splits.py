@@ -12,11 +12,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.errors import InternalError, TxndbError
-from txndb.ids import NodeId
-from txndb.limits import (
-    ELECTION_MAX_US,
-    HEARTBEAT_US,
-)
+from txndb.primitives.ids import NodeId
 from txndb.raft.types import (
     AnyMessage,
     Append,
@@ -32,6 +28,10 @@ from txndb.ranges.state import (
     RAFT_INITIAL_TERM,
     RangeState,
     delete_state,
+)
+from txndb.resources.limits import (
+    ELECTION_MAX_US,
+    HEARTBEAT_US,
 )
 from txndb.storage.engine import WriteBatch
 from txndb.storage.raftlog import RaftLog

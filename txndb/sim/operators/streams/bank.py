@@ -11,9 +11,9 @@ from random import Random
 from typing import Final
 
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
-from txndb.sqlstate import SqlState
 
 ACCOUNTS: Final = 6
 TABLES: Final = ("quiet", "accounts", "counter", "outbox", "loaded")

@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, Final
 
 from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire.replication import Keepalive, StatusUpdate, parse_publisher_message
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
 from txndb.sim.machine.host import SimHost
@@ -26,7 +27,6 @@ from txndb.sql.replication.positions import done_us, end_of
 from txndb.sql.session.modes import use_snapshot
 from txndb.sql.session.session import Session
 from txndb.sql.types.lsn import format_lsn, parse_lsn
-from txndb.sqlstate import SqlState
 
 WRITERS: Final = 3
 CONNECTION_US: Final = 60_000_000

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import ALL, SELECT, Owned, acl_of, kind_of, noun
 from txndb.sql.catalog.descriptors import (
     DATABASE_OWNER_ID,
@@ -29,7 +30,6 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T", bound=Owned)
 _ON_ALL: Final = {

@@ -16,6 +16,7 @@ from typing import Final, get_args
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
     PUBLIC_SCHEMA_ID,
@@ -28,7 +29,6 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     ViewDesc,
 )
-from txndb.sqlstate import SqlState
 
 Owned = SchemaObject | SchemaDesc | DatabaseDesc
 

@@ -8,7 +8,7 @@ import re
 from base64 import b64decode, b64encode
 from typing import Final, NamedTuple
 
-from txndb.saslprep import saslprep
+from txndb.text.saslprep import saslprep
 
 ITERATIONS: Final = 4096
 SALT_BYTES: Final = 16

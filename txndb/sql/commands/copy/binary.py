@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.commands.copy.rows import RowBuffer
 from txndb.sql.executor.codegen import Row
-from txndb.sqlstate import SqlState
 
 SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"
 HEADER: Final = SIGNATURE + bytes(8)

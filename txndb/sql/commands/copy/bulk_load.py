@@ -7,6 +7,7 @@ they are stored as the data arrives, like the entries of a new index. The commit
 from __future__ import annotations
 
 from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
@@ -15,7 +16,6 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writer import has_after_checks, txn_of, unique_violation
 from txndb.sql.session.block import Block
 from txndb.txn.api import KV, Txn
-from txndb.versions import Since
 
 
 class BulkLoader:

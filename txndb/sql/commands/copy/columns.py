@@ -15,7 +15,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.commands.copy.fields import Column
 from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR

@@ -13,6 +13,7 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.commands.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.commands.copy.layout import Layout, copied_columns, layout_of
@@ -29,7 +30,6 @@ from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.streaming import StoredResult
-from txndb.sqlstate import SqlState
 
 
 async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:

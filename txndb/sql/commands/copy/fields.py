@@ -14,10 +14,10 @@ from itertools import repeat
 from typing import Any, Final, Protocol
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.commands.copy.records import quoted_part
 from txndb.sql.types.encodings import UTF8, Decoder
-from txndb.sqlstate import SqlState
 
 Field = str | None
 Column = Sequence[Field]

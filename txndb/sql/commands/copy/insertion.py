@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import add
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import column_type, is_rowid
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project

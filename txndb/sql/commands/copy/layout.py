@@ -8,10 +8,10 @@ from typing import Literal
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.types.encodings import UTF8, Encoding, find_encoding
-from txndb.sqlstate import SqlState
 
 
 class Layout(msgspec.Struct, frozen=True):

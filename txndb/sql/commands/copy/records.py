@@ -14,8 +14,8 @@ import re
 from typing import Final, Protocol
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.commands.copy.layout import Layout
-from txndb.sqlstate import SqlState
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.commands.copy.columns import column_parser
 from txndb.sql.commands.copy.fields import CsvFields, Field, FieldSplitter, TextFields
@@ -16,7 +17,6 @@ from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.commands.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
-from txndb.sqlstate import SqlState
 
 SHOWN_BYTES_MAX: Final = 100
 

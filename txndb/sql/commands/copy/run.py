@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from txndb.datum import Datum
 from txndb.errors import (
     FeatureNotSupportedError,
     QueryCanceledError,
@@ -19,6 +18,8 @@ from txndb.errors import (
     SqlError,
     TxndbError,
 )
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import ViewDesc, column_type
@@ -39,7 +40,6 @@ from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.timeouts import Bound
-from txndb.sqlstate import SqlState
 
 BATCH_ROWS = 1000
 BATCH_INPUT_BYTES = 2 * 1024 * 1024

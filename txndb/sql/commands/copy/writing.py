@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode

@@ -19,6 +19,7 @@ from txndb.errors import (
     SqlError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.commands.job_runner import new_record, owner_of
@@ -42,7 +43,6 @@ from txndb.sql.subscriptions.state import (
     Report,
     Secrets,
 )
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from collections.abc import (
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
-from txndb.limits import KEY_BYTES_MAX
+from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import column_type
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.executor.codegen import Row, Rows

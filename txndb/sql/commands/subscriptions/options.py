@@ -14,6 +14,7 @@ from txndb.errors import (
     FeatureNotSupportedError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.ddl.options import given_options
@@ -24,7 +25,6 @@ from txndb.sql.parse.ast.replication import (
 )
 from txndb.sql.types.lsn import parse_lsn
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sqlstate import SqlState
 
 _UNSUPPORTED: Final = ("binary", "streaming", "two_phase")
 SETTABLE: Final = ("slot_name", "disable_on_error", "synchronous_commit", "binary", "streaming")

@@ -6,6 +6,7 @@ from collections.abc import (
     Iterator,
 )
 
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.snapshot import Catalog
@@ -16,7 +17,6 @@ from txndb.sql.subscriptions.state import (
     JobState,
 )
 from txndb.sql.types.core import INT2, INT4, INT8
-from txndb.sqlstate import SqlState
 
 
 def _next_value(sequence: SequenceDesc, last_value: int, is_called: bool) -> int:

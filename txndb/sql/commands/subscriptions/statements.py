@@ -16,12 +16,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import (
     SqlError,
     TxndbError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.commands.jobs import require_writable
 from txndb.sql.commands.subscriptions.definition import (
@@ -62,8 +64,6 @@ from txndb.sql.subscriptions.state import (
     Secrets,
 )
 from txndb.sql.types.lsn import format_lsn
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 SUBSCRIPTIONS_MAX: Final = 100
 _DETACH_HINT: Final = "To leave the slot alone, disable the subscription, and then SET (slot_name = NONE)."

@@ -9,6 +9,7 @@ from collections.abc import (
 from txndb.errors import (
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -17,7 +18,6 @@ from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.table import table_codec
 from txndb.sql.session.block import Block
-from txndb.sqlstate import SqlState
 from txndb.txn.api import ReadView
 
 

@@ -6,12 +6,13 @@ from collections.abc import Collection, Sequence
 from itertools import compress
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.errors import (
     ProtocolError,
     SqlError,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
@@ -34,7 +35,6 @@ from txndb.sql.subscriptions.pgoutput import UNCHANGED, Cells, Relation
 from txndb.sql.subscriptions.publisher import ColumnName, quote_name
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import text_parser
-from txndb.sqlstate import SqlState
 
 FIRST_RUN_ROWS: Final = 16
 

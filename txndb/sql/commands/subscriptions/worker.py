@@ -32,6 +32,7 @@ from txndb.errors import (
     log_if_internal,
     sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
 from txndb.sql.commands.subscriptions.applier import Applier, is_transient
@@ -56,7 +57,6 @@ from txndb.sql.subscriptions.state import (
     Secrets,
 )
 from txndb.sql.types.lsn import format_lsn
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

@@ -22,7 +22,8 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
-from txndb.limits import KEY_BYTES_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.commands.subscriptions.finder import Matches
 from txndb.sql.commands.subscriptions.ownership import as_owner
 from txndb.sql.commands.subscriptions.target import Target
@@ -43,7 +44,6 @@ from txndb.sql.subscriptions.pgoutput import UNCHANGED, RowChange
 from txndb.sql.subscriptions.state import (
     Skips,
 )
-from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 

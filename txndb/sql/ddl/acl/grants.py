@@ -8,6 +8,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import as_in, denied
 from txndb.sql.catalog.acl.lists import (
     ALL,
@@ -44,7 +45,6 @@ from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sqlstate import SqlState
 
 _MAINTAIN: Final = "maintain"
 """This privilege of PostgreSQL 17 is accepted without effect, so that a dump keeps the others of its statement."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
 from txndb.sql.catalog.dependencies import Address
@@ -26,7 +27,6 @@ from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.parse.ast.acl import ChangeOwned
-from txndb.sqlstate import SqlState
 
 
 def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:

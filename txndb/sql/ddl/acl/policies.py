@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PUBLIC, PolicyDesc, TableDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_policy, unlocated
@@ -12,7 +13,6 @@ from txndb.sql.ddl.roles import grantee_id
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.parse.ast.acl import Policy
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sqlstate import SqlState
 
 
 async def change_policy(c: DdlContext, node: Policy) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (
@@ -33,7 +34,6 @@ from txndb.sql.executor.codegen import Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.partitions import ForValues
-from txndb.sqlstate import SqlState
 
 
 def _table(c: DdlContext, name: ast.Name) -> TableDesc:

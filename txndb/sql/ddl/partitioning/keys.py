@@ -8,6 +8,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.dml import bind_default
 from txndb.sql.binder.expressions import start_of
 from txndb.sql.catalog.descriptors import BoundDatum, ColumnDesc, KeyPart, PartitionBound, TableDesc
@@ -25,8 +27,6 @@ from txndb.sql.plan.expr import Col, columns_of, walk
 from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.hashing import is_hashed
 from txndb.sql.types.ordering import compares
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 KEY_PARTS_MAX: Final = 32
 

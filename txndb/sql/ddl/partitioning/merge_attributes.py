@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.printing import in_list_as_array
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, column_type, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
@@ -14,7 +15,6 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import transform_tree
-from txndb.sqlstate import SqlState
 
 
 def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:

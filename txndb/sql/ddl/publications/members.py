@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import noun
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import PublishedTable, SchemaDesc, TableDesc, is_unlogged
@@ -18,7 +19,6 @@ from txndb.sql.parse.ast.replication import PublicationObject, PublicationSchema
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import walk
 from txndb.sql.types.core import USER_TYPES, type_extension
-from txndb.sqlstate import SqlState
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "ctid", "xmin", "xmax", "cmin", "cmax")
 

@@ -8,6 +8,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedSchema, SchemaDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.context import DdlContext
@@ -20,8 +22,6 @@ from txndb.sql.parse.ast.replication import (
     ListChange,
     PublicationObject,
 )
-from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 _BOOLEANS: Final = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
 

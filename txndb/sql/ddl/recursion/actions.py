@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
@@ -33,7 +34,6 @@ from txndb.sql.ddl.partitioning.merge_attributes import (
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.types.core import type_by_oid
-from txndb.sqlstate import SqlState
 
 Perform = Callable[[DdlContext, TableDesc, ast.AlterAction], Awaitable[None]]
 """Applies an action to a single table."""

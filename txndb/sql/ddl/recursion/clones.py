@@ -12,6 +12,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
@@ -23,7 +24,6 @@ from txndb.sql.ddl.foreign_keys import test_rows
 from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 
 async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import INDEX_DEFINITION, IndexDesc, TableDesc, copied, recorded
 from txndb.sql.catalog.inheritance import children_of, parent_index, parents_of
@@ -22,7 +23,6 @@ from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.indexes import create_index
 from txndb.sql.parse import ast
-from txndb.sqlstate import SqlState
 
 
 def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:

@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import groupby
 
 from txndb.errors import InternalError, SqlError, sql_error
-from txndb.limits import KEY_BYTES_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_assign, row_condition
@@ -27,7 +28,6 @@ from txndb.sql.executor.writer import (
     write_row,
 )
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
-from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 from txndb.txn.buffer.key_set import KeySet
 

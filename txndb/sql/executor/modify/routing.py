@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc, table_fields
 from txndb.sql.catalog.inheritance import positions_in, reshaper, visible_columns
 from txndb.sql.executor.build import Builder
@@ -20,7 +21,6 @@ from txndb.sql.executor.writer import in_turns
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
 from txndb.sql.types import format_text
-from txndb.sqlstate import SqlState
 
 
 class ChildRelation(ResultRelation):

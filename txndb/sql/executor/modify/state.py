@@ -17,6 +17,7 @@ from itertools import takewhile
 from typing import Final
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext, RowChanges
@@ -26,7 +27,6 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import is_referenced, txn_of
-from txndb.sqlstate import SqlState
 
 ROW_WORK: Final = 32
 """The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""

@@ -8,7 +8,7 @@ from itertools import islice
 from operator import concat, itemgetter
 from typing import Any, Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import require_yield_points
 from txndb.sql.executor.accumulate import CellAggregate, initial_source, keeps_values, step_lines
 from txndb.sql.executor.bounds import BoundsCode

@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import LastingAccount, MemoryAccount
@@ -18,7 +19,6 @@ from txndb.sql.large_values import tracked
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
 from txndb.sql.plan.logical import ApplyKind
 from txndb.sql.types import EvalContext
-from txndb.sqlstate import SqlState
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000

@@ -11,8 +11,9 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
 from msgspec import Struct
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
@@ -20,7 +21,6 @@ from txndb.sql.executor.memory import PinnedRows
 from txndb.sql.executor.sizes import BATCH_BYTES, in_batches, rows_bytes
 from txndb.sql.executor.stores import RowStore
 from txndb.sql.types import EvalContext
-from txndb.sqlstate import SqlState
 
 
 class Operator(Struct, eq=False):

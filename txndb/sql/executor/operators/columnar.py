@@ -12,9 +12,9 @@ from functools import partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, cast
 
-from txndb.datum import Datum
 from txndb.errors import ColumnarError, SqlError
-from txndb.ids import Timestamp
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.columnar import ColumnarRead, ColumnarSql, Demand, Fragment
 from txndb.sql.catalog.virtual import session_of

@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS
@@ -20,7 +21,6 @@ from txndb.sql.executor.stores import RowStore
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Spans = tuple[tuple[int, int], ...]
 """The [first, last) ranges of rows in a frame. Without EXCLUDE there is at most one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import zip_longest
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.executor.codegen import Row
 from txndb.sql.functions.lookup import resolve_set

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import InternalError
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows

@@ -15,9 +15,10 @@ from typing import Final, TypeVar
 
 from msgspec import field
 
-from txndb.datum import Datum
 from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
 from txndb.errors import SqlError
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.bounds import BoundsCode
@@ -31,7 +32,6 @@ from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.coordinator import Transaction
 from txndb.txn.upgrades import UpgradeHistory
-from txndb.versions import Since
 
 T = TypeVar("T")
 Values = Callable[[Row, Sequence[Datum], EvalContext], Row]

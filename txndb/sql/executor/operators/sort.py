@@ -18,7 +18,7 @@ from heapq import nlargest, nsmallest
 from itertools import pairwise
 from typing import Any, Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import PART_ROWS, MemoryAccount, Ref

@@ -15,8 +15,9 @@ from itertools import chain
 from operator import concat
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.accumulate import builds_value
 from txndb.sql.executor.codegen import (
@@ -39,7 +40,6 @@ from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 Values = Iterator[Datum]
 SHORT_FRAME_ROWS: Final = 8

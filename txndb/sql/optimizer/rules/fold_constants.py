@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import InternalError, TxndbError
-from txndb.memory import SMALL_BYTES
+from txndb.memory.budget import SMALL_BYTES
 from txndb.sql.bridge import yield_point
 from txndb.sql.large_values import (
     estimated_bytes,

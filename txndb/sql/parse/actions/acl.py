@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.acl import (
@@ -27,7 +28,6 @@ from txndb.sql.parse.ast.acl import (
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import Signature
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _FLAGS: Final = ("superuser", "login", "inherit", "createrole", "createdb", "replication", "bypassrls")
 _Objects = tuple[ObjectKind, tuple[ast.Name | Signature, ...], bool]

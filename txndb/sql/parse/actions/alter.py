@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
@@ -13,7 +14,6 @@ from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.ast.kinds import ObjectKind, ReplicaIdentityKind
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 add_column = NodeBuilder(ast.AddColumn, "if_not_exists column")
 drop_column = NodeBuilder(ast.DropColumn, "if_exists name cascade")

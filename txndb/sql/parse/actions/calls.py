@@ -7,11 +7,11 @@ from typing import Final
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.precedence import Item
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _TRIMS: Final = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim", None: "btrim"}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.cluster import (
@@ -13,7 +14,6 @@ from txndb.sql.parse.ast.cluster import (
     ShowClusterSetting,
 )
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 Options = list[tuple[str, str | None]]
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 Place = Callable[[ast.Expr], ast.Expr]
 """A function that wraps an assignment's target in one subscript, slice or field access.

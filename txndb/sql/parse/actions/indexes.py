@@ -6,10 +6,10 @@ import re
 from typing import Any
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 index_column = NodeBuilder(ast.ColumnRef, "parts")
 reindex = NodeBuilder(ast.Reindex, "kind concurrently name")

@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 
 class Using(NamedTuple):

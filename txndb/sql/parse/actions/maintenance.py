@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _TRUE: Final = frozenset(("true", "on", "1", "yes"))
 _FALSE: Final = frozenset(("false", "off", "0", "no"))

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 create_enum = NodeBuilder(ast.CreateEnum, "name labels", labels=())
 rename_enum_value = NodeBuilder(ast.AlterEnum, "name old value")

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.precedence import Infix, Item, Postfix, Prefix
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 
 def expr(ctx: ParseContext, pos: int, items: list[Item]) -> ast.Expr:

@@ -7,12 +7,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
 from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 values_default = NodeBuilder(ForValues, strategy="")
 values_list = NodeBuilder(ForValues, "values", strategy="list")

@@ -8,11 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.typenames import plain_type, type_interval_fields, type_interval_precision
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 NUMERIC_EXPONENT_MAX: Final = 131_071
 

@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 
 class Tail(NamedTuple):

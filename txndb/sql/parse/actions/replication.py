@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -23,7 +24,6 @@ from txndb.sql.parse.ast.replication import (
     SubscriptionAction,
 )
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 definition_option = NodeBuilder(ast.StorageParameter, "name value")
 create_publication = NodeBuilder(CreatePublication, "name objects options")

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -26,7 +27,6 @@ from txndb.sql.parse.ast.routines import (
     TypeOfColumn,
 )
 from txndb.sql.parse.tokens import Token, split_statements
-from txndb.sqlstate import SqlState
 
 _MODES: Final = {"IN": "i", "OUT": "o", "INOUT": "b", "VARIADIC": "v"}
 _Type = ast.TypeName | TypeOfColumn

@@ -8,13 +8,13 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
-from txndb.sqlstate import SqlState
 
 reset_parameter = NodeBuilder(ast.ResetParameter, "name")
 reset_time_zone = NodeBuilder(ast.ResetParameter, name="timezone")

@@ -7,13 +7,13 @@ from typing import Any, Final, NamedTuple, NoReturn
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, keywords
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.ast.partitions import PartitionBy
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _LIKE_PARTS: Final = keywords.words(
     "COMMENTS COMPRESSION CONSTRAINTS DEFAULTS GENERATED IDENTITY INDEXES STATISTICS STORAGE"

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
@@ -17,7 +18,6 @@ from txndb.sql.parse.ast.routines import (
     EnableTrigger,
 )
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
 

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.words import integer_literal
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 _CANONICAL: Final = {
     "int": "int4",

@@ -6,11 +6,11 @@ from decimal import Decimal
 from typing import Any
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
-from txndb.sqlstate import SqlState
 
 
 def list_first(ctx: ParseContext, pos: int, item: Any) -> list[Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.kinds import Kind
+from txndb.primitives.kinds import Kind
 
 
 class ObjectKind(Kind):

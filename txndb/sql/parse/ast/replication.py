@@ -5,7 +5,7 @@ RENAME, OWNER TO, COMMENT ON and DROP PUBLICATION use the nodes that all kinds o
 
 from __future__ import annotations
 
-from txndb.kinds import Kind
+from txndb.primitives.kinds import Kind
 from txndb.sql.parse.ast import Expr, Name, Node, Statement, StorageParameter
 
 

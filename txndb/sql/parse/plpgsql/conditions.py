@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 
 from txndb.errors import sql_error
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 
 @cache

@@ -6,11 +6,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import TypeOfColumn
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
-from txndb.sqlstate import SqlState
 
 _REFCURSOR: Final = ast.TypeName(("refcursor",))
 

@@ -13,11 +13,11 @@ from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
-from txndb.sqlstate import SqlState
 
 _DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.parse.keywords import words
@@ -18,7 +19,6 @@ from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of, is_sqlstate
 from txndb.sql.parse.plpgsql.declarations import read_close, read_fetch, read_open
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
-from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = words("errcode message detail hint column constraint datatype table schema")
 _CURRENT: Final = words("row_count pg_context")

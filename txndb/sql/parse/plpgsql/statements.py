@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of
 from txndb.sql.parse.plpgsql.declarations import read_declarations, read_open, read_query
 from txndb.sql.parse.plpgsql.reader import TokenStream
 from txndb.sql.parse.plpgsql.simple import SIMPLE_STATEMENTS, read_assignment, read_condition, read_sql
-from txndb.sqlstate import SqlState
 
 _ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
 _OPERAND: Final = " case"

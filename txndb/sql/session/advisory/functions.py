@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from txndb.datum import Datum
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext, LockAction, LockRequest
 from txndb.sql.functions.definition import CatalogFunction

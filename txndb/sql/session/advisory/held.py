@@ -16,10 +16,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.virtual import LockRequest, SessionInfo
 from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
-from txndb.sqlstate import SqlState
 
 POLL_INTERVAL_S: Final = 1.0
 """How often a session that waits for a lock checks for a dead holder or a deadlock, since neither sends a

@@ -37,10 +37,10 @@ from txndb.errors import (
     UnavailableError,
     log_if_internal,
 )
-from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
+from txndb.releases.versions import Since
 from txndb.txn.api import KV, Lock, Txn, Validity
 from txndb.txn.run import run
-from txndb.versions import Since
 
 LOCKS: Final = CLUSTER + b"advisory\0lock\0"
 LEASE_PREFIX: Final = CLUSTER + b"advisory\0node\0"

@@ -30,12 +30,12 @@ from txndb.errors import (
     ShutdownError,
     TxndbError,
 )
+from txndb.releases.versions import Since
 from txndb.sql.session.batching.statement import BatchedStatement, Values
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import Lock, Txn
-from txndb.versions import Since
 
 ATTEMPTS_MAX: Final = 3
 """A statement runs in a transaction of its own after this many batches that contained it have failed."""

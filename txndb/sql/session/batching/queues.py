@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Hashable
 from typing import Final
 
-from txndb.scheduler import Flow, Tenant
+from txndb.resources.scheduler import Flow, Tenant
 from txndb.sql.session.batching.batch import ReadBatch, WriteBatch
 from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.services import SqlServices

@@ -12,8 +12,8 @@ from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, ParamSpec, Protocol
 
-from txndb.datum import Datum
 from txndb.errors import TxndbError
+from txndb.primitives.datum import Datum
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age

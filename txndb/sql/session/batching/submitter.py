@@ -8,8 +8,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from txndb.datum import Datum
 from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError, drop_tracebacks
+from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import Outcome, Result, command_tag
@@ -19,7 +20,6 @@ from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner, columns_of
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions
-from txndb.versions import Since
 
 T = TypeVar("T")
 

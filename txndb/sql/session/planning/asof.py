@@ -7,10 +7,11 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TypeGuard
 
-from txndb.datum import Datum
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.catalog.store import SYSTEM
@@ -20,7 +21,6 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
-from txndb.sqlstate import SqlState
 
 
 def as_of_timestamp(

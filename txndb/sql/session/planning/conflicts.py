@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.datum import Datum
 from txndb.encoding.keys import decode_element, decode_table_prefix, key_decoder
 from txndb.errors import RetryError, SqlError
+from txndb.primitives.datum import Datum
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog

@@ -11,7 +11,8 @@ from collections.abc import Hashable
 from functools import partial
 
 from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
-from txndb.limits import PARAMETERS_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.binder.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
@@ -31,7 +32,6 @@ from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import PLAN_TEXT_LIGHT
 from txndb.sql.types.core import names_objects, type_by_oid
-from txndb.sqlstate import SqlState
 
 
 def check_same_columns(

@@ -17,9 +17,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
-from txndb.limits import PARAMETERS_MAX
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.variables import Variables
 from txndb.sql.executor.executable import Executable
@@ -39,7 +40,6 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import INT2, INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
 from txndb.sql.types.representations import ValueKind
-from txndb.sqlstate import SqlState
 
 _LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 _INTEGER_TYPES: Final[dict[Hashable, SqlType]] = {type_.oid: type_ for type_ in (INT2, INT4, INT8)}

@@ -25,15 +25,15 @@ from typing import Final
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.memory import LastingAccount, PinnedRows
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
-from txndb.sqlstate import SqlState
 
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000

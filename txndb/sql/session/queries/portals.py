@@ -16,8 +16,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 
 import msgspec
 
-from txndb.datum import Datum
 from txndb.errors import SqlError
+from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.memory import PART_ROWS, LastingAccount
 from txndb.sql.executor.operators.base import Rows

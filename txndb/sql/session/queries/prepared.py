@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import SqlType, array_of, type_by_oid
-from txndb.sqlstate import SqlState
 
 
 class ConstrainedParameter(NamedTuple):

@@ -12,8 +12,8 @@ from functools import lru_cache
 from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.zones import Zone
-from txndb.sqlstate import SqlState
 
 DAY_US: Final = 86_400_000_000
 HOUR_US: Final = 3_600_000_000

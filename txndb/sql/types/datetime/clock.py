@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
@@ -19,7 +20,6 @@ from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END
 from txndb.sql.types.datetime.parse import read_time
 from txndb.sql.types.zones import Zone, zone_by_name
-from txndb.sqlstate import SqlState
 
 _WEST_BITS: Final = 18
 _WEST_BIAS: Final = 1 << (_WEST_BITS - 1)

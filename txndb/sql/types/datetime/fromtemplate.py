@@ -6,11 +6,11 @@ import re
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
-from txndb.sqlstate import SqlState
 
 _NUMBERS: Final = {
     **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},

@@ -12,8 +12,9 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Final, NoReturn
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US, UNIX_EPOCH_US, Fields
@@ -21,7 +22,6 @@ from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END, read_offset
 from txndb.sql.types.numeric.decimals import divide
 from txndb.sql.types.zones import Zone, fixed_zone, zone_by_name
-from txndb.sqlstate import SqlState
 
 _STAMP: Final = "timestamp without time zone"
 _STAMPTZ: Final = "timestamp with time zone"

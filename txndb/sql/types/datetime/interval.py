@@ -15,11 +15,11 @@ from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
-from txndb.sqlstate import SqlState
 
 MONTH_DAYS: Final = 30
 YEAR_MONTHS: Final = 12

@@ -11,11 +11,11 @@ import re
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone, find_zone
-from txndb.sqlstate import SqlState
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}

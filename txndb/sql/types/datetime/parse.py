@@ -6,13 +6,13 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
 from txndb.sql.types.zonenames import CHANGING
 from txndb.sql.types.zones import Zone
-from txndb.sqlstate import SqlState
 
 _ISO_DATE: Final = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})\Z", re.ASCII)
 _ISO_STAMP: Final = re.compile(

@@ -11,6 +11,7 @@ import re
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     text_cache,
 )
@@ -20,7 +21,6 @@ from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
 from txndb.sql.types.datetime.interval import Interval, split
 from txndb.sql.types.numeric.templates import ordinal
 from txndb.sql.types.zones import Zone
-from txndb.sqlstate import SqlState
 
 ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _FIELDS: Final = """

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     check_room,
@@ -21,7 +22,6 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.json.scanning import Container, after_blanks, skip, validate
 from txndb.sql.types.json.text import canonical, dump, load
-from txndb.sqlstate import SqlState
 
 _INDEX: Final = re.compile(r"\s*[+-]?[0-9]+\Z", re.ASCII)
 _MISSING: Final = object()

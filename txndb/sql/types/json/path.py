@@ -15,8 +15,9 @@ from decimal import Decimal
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -30,7 +31,6 @@ from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.scalars import KINDS
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 _TESTS: Final = {"==": op.eq, "!=": op.ne, "<": op.lt, "<=": op.le, ">": op.gt, ">=": op.ge}
 

@@ -12,6 +12,7 @@ from json.encoder import encode_basestring
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -21,7 +22,6 @@ from txndb.sql.large_values import (
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 Node = tuple[Any, ...]
 

@@ -6,11 +6,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.fromtemplate import TemplateFields
-from txndb.sqlstate import SqlState
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
 _ISO: Final = (

@@ -7,10 +7,10 @@ from decimal import Decimal
 from typing import Any, Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.json.text import load
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.numeric.floats import numeric_to_single
-from txndb.sqlstate import SqlState
 
 KINDS: Final[dict[Any, str]] = {str: "string", list: "array", dict: "object"}
 

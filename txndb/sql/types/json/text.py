@@ -21,6 +21,7 @@ import msgspec
 
 from txndb.encoding.keys import encode_bool, encode_decimal, encode_int, encode_str
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     FEW_PARTS,
     PART_BYTES,
@@ -43,7 +44,6 @@ from txndb.sql.types.json.scanning import (
     validate,
 )
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
-from txndb.sqlstate import SqlState
 
 CACHED_CHARACTERS_MAX: Final = 10_000
 """`load` caches its result for JSONB texts that are shorter than this."""

@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Final, NoReturn
 
-from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -22,7 +23,6 @@ from txndb.sql.large_values import (
     paced,
 )
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)
 DIMENSIONS_MAX: Final = 6

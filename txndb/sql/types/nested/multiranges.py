@@ -10,8 +10,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -21,7 +22,6 @@ from txndb.sql.large_values import (
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 # The possessive groups are also atomic, because before Python 3.11.5 a failed last repetition may still consume
 # input.

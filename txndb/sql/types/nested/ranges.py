@@ -14,11 +14,11 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types.nested.fields import read_field
-from txndb.sqlstate import SqlState
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, ClassVar
 
-from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.types.core import TEXT, SqlType, format_type, row_type
 from txndb.sql.types.nested.fields import read_field
-from txndb.sqlstate import SqlState
 
 
 class Record(tuple[Datum, ...]):

@@ -28,8 +28,8 @@ from decimal import (
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
 
 VARLENA_HEADER_BYTES: Final = 4
 """PostgreSQL adds this to the length or precision kept in a typmod."""

@@ -15,8 +15,8 @@ from math import frexp, inf, isfinite, ldexp, nextafter, ulp
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 _SINGLE_BITS: Final = 24
 _SINGLE_EXPONENT_MIN: Final = -125

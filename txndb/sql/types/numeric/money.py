@@ -7,8 +7,8 @@ from decimal import Decimal
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
 _BELOW_TWENTY: Final = tuple(

@@ -11,6 +11,7 @@ from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.numeric import decimals, longmath
 from txndb.sql.types.numeric.decimals import (
     INFINITY,
@@ -21,7 +22,6 @@ from txndb.sql.types.numeric.decimals import (
     ZERO,
     scale_of,
 )
-from txndb.sqlstate import SqlState
 
 _GUARD_DIGITS: Final = 12
 _LOG10_E: Final = 0.434294481903252

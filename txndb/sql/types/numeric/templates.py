@@ -13,11 +13,11 @@ from math import isfinite
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     text_cache,
 )
 from txndb.sql.types.numeric import decimals
-from txndb.sqlstate import SqlState
 
 _PIECE: Final = re.compile(
     r'(?P<escaped>\\")|"(?P<quoted>(?>[^"\\]++|\\.)*+)"?'

@@ -9,13 +9,13 @@ from functools import lru_cache
 from itertools import combinations, pairwise, product
 from typing import Final, NamedTuple
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import text_cache
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import POSITION_MAX, Places, Vector
-from txndb.sqlstate import SqlState
 
 USUAL_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
 SEARCHED_LEXEMES_MAX: Final = 16

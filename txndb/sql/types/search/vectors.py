@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Final
 
-from txndb.datum import Datum
 from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     PART_BYTES,
     Progress,
@@ -20,7 +21,6 @@ from txndb.sql.large_values import (
     pause,
     text_cache,
 )
-from txndb.sqlstate import SqlState
 
 Places = dict[int, int]
 """Maps a lexeme's positions, in ascending order, to their weights: from 0 for D to 3 for A."""

@@ -15,11 +15,11 @@ from typing import Final, Literal, NamedTuple
 import regex
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
-from txndb.sqlstate import SqlState
 
 SIMPLE = 3748
 ENGLISH = 13164

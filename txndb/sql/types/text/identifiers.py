@@ -6,9 +6,9 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.lexical import QUOTED_IDENTIFIER, WORD
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sqlstate import SqlState
+from txndb.text.lexical import QUOTED_IDENTIFIER, WORD
 
 _QUOTED: Final = re.compile(QUOTED_IDENTIFIER)
 _PLAIN: Final = re.compile(WORD)

@@ -12,12 +12,12 @@ from itertools import takewhile
 import regex
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     text_cache,
 )
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
-from txndb.sqlstate import SqlState
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]

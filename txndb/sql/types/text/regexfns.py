@@ -9,6 +9,7 @@ from typing import Final
 import regex
 
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import (
     PART_BYTES,
     check_room,
@@ -16,7 +17,6 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
-from txndb.sqlstate import SqlState
 
 _WHOLE: Final = 0
 

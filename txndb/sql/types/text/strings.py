@@ -7,8 +7,9 @@ import binascii
 import re
 from typing import AnyStr, Final, NoReturn
 
-from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,
     PART_BYTES,
@@ -20,7 +21,6 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
-from txndb.sqlstate import SqlState
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 INT4_MAX: Final = 2**31 - 1

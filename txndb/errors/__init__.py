@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Self
 
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
 
 PLAN_CHANGED = "cached plan must not change result type"
 """The 0A000 message for a statement whose result columns have changed since it was prepared."""
@@ -193,7 +193,7 @@ class SnapshotTooOldError(TxndbError, sqlstate=SqlState.SNAPSHOT_TOO_OLD):
 
 
 class LimitError(TxndbError, sqlstate=SqlState.PROGRAM_LIMIT_EXCEEDED):
-    """A documented limit (`txndb.limits`) would be exceeded."""
+    """A documented limit (`txndb.resources.limits`) would be exceeded."""
 
 
 class AnswerTooLargeError(LimitError):

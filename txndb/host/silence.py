@@ -10,7 +10,7 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from txndb import platform
+from txndb.host import platform
 
 SILENCE_S: Final = 40.0
 LOOK_S: Final = 5.0

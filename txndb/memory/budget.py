@@ -22,8 +22,8 @@ from sys import getrefcount
 from typing import Final, NamedTuple, Protocol
 
 from txndb.errors import TxndbError, sql_error
-from txndb.limits import WORKING_MEMORY_BYTES, NodeLimits
-from txndb.sqlstate import SqlState
+from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import WORKING_MEMORY_BYTES, NodeLimits
 
 SMALL_BYTES: Final = 256 * 1024
 """A shortage on the node neither spills nor refuses a holder of less than this, which would free too little."""

@@ -1,0 +1,1 @@
+"""The basic types that all layers share: identifiers, timestamps, SQL values and string enums."""

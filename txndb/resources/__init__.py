@@ -1,0 +1,1 @@
+"""What bounds the use of a node: the limits, and the scheduler that divides its time among tenants."""
