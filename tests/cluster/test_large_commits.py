@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.txn import escalation
 from txndb.txn.commit import write_set
 from txndb.txn.commit.committer import Committer
 from txndb.txn.commit.participants import Participants
+from txndb.txn.locks import escalation
 
 
 def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transactions_writes(

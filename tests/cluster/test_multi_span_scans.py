@@ -14,9 +14,9 @@ from txndb.releases.versions import BINARY_VERSION
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX
 from txndb.txn.api import Lock, ScanOptions
 from txndb.txn.coordinator import Transaction
-from txndb.txn.multispan import one_by_one
-from txndb.txn.readahead import _some_pages
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.multispan import one_by_one
+from txndb.txn.reads.readahead import _some_pages
+from txndb.txn.reads.snapshots import SnapshotReads
 
 
 def key(number):

@@ -13,7 +13,7 @@ from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worl
 from txndb.errors import LockTimeoutError, RetryError, SqlError
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sim.clients import SimConnection
-from txndb.txn import yielding
+from txndb.txn.locks import yielding
 
 DELAY = "SET txndb.reader_yield_after = '100ms'"
 READ_A = "SELECT v FROM a WHERE k = 1"

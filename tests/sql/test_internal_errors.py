@@ -15,13 +15,13 @@ from txndb.sql.executor.codegen import Codegen
 @pytest.mark.parametrize(
     ("target", "fault", "sql"),
     [
-        ("txndb.sql.binder.functions.value_function", KeyError("bug"), "SELECT current_date"),
+        ("txndb.sql.binder.scalar.functions.value_function", KeyError("bug"), "SELECT current_date"),
         (
             "txndb.sql.system.functions.default_text",
             AttributeError("bug"),
             "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef",
         ),
-        ("txndb.sql.binder.functions.common_type", InternalError("bug"), "SELECT a IN (1, 2) FROM t"),
+        ("txndb.sql.binder.scalar.functions.common_type", InternalError("bug"), "SELECT a IN (1, 2) FROM t"),
     ],
 )
 def test_fault_is_not_hidden(

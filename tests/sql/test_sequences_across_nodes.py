@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.sql.two_sessions import clients
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.sql.executor.sequence_cache import Counter
+from txndb.sql.executor.sequences.cache import Counter
 from txndb.testing.world import SimulatedCluster
 
 NEXT = "SELECT nextval('s')"

@@ -15,9 +15,10 @@ from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, Unavail
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.releases.versions import Since
-from txndb.txn import coordinator, locking
+from txndb.txn import coordinator
 from txndb.txn.api import Lock
 from txndb.txn.commit import write_set
+from txndb.txn.locks import locking
 
 FULL = api.Refused("53100", "the node's disk is full")
 WOUNDED = api.Wounded("its locks were lost")

@@ -18,7 +18,7 @@ from txndb.ranges import api
 from txndb.sim.broken import without
 from txndb.txn.api import Lock
 from txndb.txn.coordinator import Transaction
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.snapshots import SnapshotReads
 
 ABORTED = api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
 WOUNDED = api.Wounded("its locks were lost")

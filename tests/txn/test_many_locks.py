@@ -13,8 +13,8 @@ import pytest
 from tests.support.txn.fakes import FakeGateway, run
 from txndb.ranges import api
 from txndb.resources.limits import CHECKED_LOCKS_MAX
-from txndb.txn import held_locks
 from txndb.txn.coordinator import Transaction
+from txndb.txn.locks import held_locks
 
 PAGES = 5
 KEYS = [b"b%06d" % number for number in range(PAGES * CHECKED_LOCKS_MAX)]

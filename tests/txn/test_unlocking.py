@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from txndb.ranges.lockitems import SHARED
 from txndb.ranges.spans import HeldSpans
-from txndb.txn.unlocking import spans_to_release
+from txndb.txn.locks.unlocking import spans_to_release
 
 KEYS = [bytes([n]) for n in range(12)]
 keys = st.sampled_from(KEYS)

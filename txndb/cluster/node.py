@@ -101,8 +101,8 @@ from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
+from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.routing import RangeCache, Sender
-from txndb.txn.snapshots import SnapshotReads
 from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
 

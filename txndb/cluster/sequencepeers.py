@@ -1,6 +1,6 @@
 """Carries requests between nodes about the blocks of sequence values that each has cached.
 
-It implements `txndb.sql.executor.sequence_cache.Peers`.
+It implements `txndb.sql.executor.sequences.cache.Peers`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import NodeId
-from txndb.sql.executor.sequence_cache import BlockQuestion, BlockUse, SequenceCache
+from txndb.sql.executor.sequences.cache import BlockQuestion, BlockUse, SequenceCache
 
 SUBJECT: Final = "sequence blocks"
 

@@ -37,7 +37,7 @@ from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.garbage import collect_garbage
-from txndb.sql.executor import scan_spec
+from txndb.sql.executor.scans import scan_spec
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections

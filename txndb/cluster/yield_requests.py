@@ -10,7 +10,7 @@ import asyncio
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import YieldRefusal, YieldRequest
 from txndb.primitives.ids import NodeId
-from txndb.txn import yielding
+from txndb.txn.locks import yielding
 
 
 def send_request(node: NodeRole, gateway: NodeId, request: YieldRequest) -> None:

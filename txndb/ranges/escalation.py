@@ -2,7 +2,7 @@
 
 Escalation never waits and wounds no transaction. It covers the gap between two of a transaction's locks only if no
 other transaction holds or awaits a conflicting lock in that gap. The gateway decides when to escalate
-(`txndb.txn.escalation`).
+(`txndb.txn.locks.escalation`).
 """
 
 from __future__ import annotations

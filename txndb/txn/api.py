@@ -1,4 +1,4 @@
-"""The key-value API that SQL uses, implemented by `txndb.txn.coordinator` and `txndb.txn.snapshots`.
+"""The key-value API that SQL uses, implemented by `txndb.txn.coordinator` and `txndb.txn.reads.snapshots`.
 
 Keys are MVCC user keys (`txndb.encoding.keys`), values are opaque bytes. A scan's `program` is an opaque, deterministic
 filter over a pair's value, evaluated where the rows are: the node compiles it with the `ProgramCompiler` it was given.

@@ -50,7 +50,7 @@ class Attempt:
     If the commit has to restart, the same object continues under a new attempt id.
     """
 
-    # Most attempts never set these fields, which belong to `txndb.txn.yielding` (rule K10).
+    # Most attempts never set these fields, which belong to `txndb.txn.locks.yielding` (rule K10).
     yield_lease: ReaderLease | None = None
     yield_after_us = 0
     yield_timer: asyncio.TimerHandle | None = None

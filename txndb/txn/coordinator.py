@@ -24,7 +24,7 @@ from txndb.errors import LockTimeoutError
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.releases.versions import Since
-from txndb.txn import compat, held_locks, optimistic_scan, skip_locked, unlocking, yielding
+from txndb.txn import compat
 from txndb.txn.api import (
     Claim,
     KeyValue,
@@ -41,10 +41,12 @@ from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import ingest
-from txndb.txn.locking import Locker, StoredValues
-from txndb.txn.prefetch import prefetch
-from txndb.txn.scanning import LockingReader
-from txndb.txn.snapshots import UnlockedRead
+from txndb.txn.locks import held_locks, unlocking, yielding
+from txndb.txn.locks.locking import Locker, StoredValues
+from txndb.txn.locks.prefetch import prefetch
+from txndb.txn.reads import optimistic_scan, skip_locked
+from txndb.txn.reads.scanning import LockingReader
+from txndb.txn.reads.snapshots import UnlockedRead
 from txndb.txn.state import Phase
 from txndb.txn.upgrades import UpgradeTracker
 

@@ -28,7 +28,7 @@ from txndb.sql.catalog.readset import (
     relations_of,
 )
 from txndb.sql.catalog.snapshot import Catalog, write_set
-from txndb.sql.executor.sequences import sequence_functions
+from txndb.sql.executor.sequences.functions import sequence_functions
 
 PUBLIC = (DEFAULTDB_ID, PUBLIC_SCHEMA_ID)
 RELATION_LIST = relations_of(DEFAULTDB_ID)

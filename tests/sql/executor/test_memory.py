@@ -12,9 +12,9 @@ from tests.support.sql.harness import Database, run_async
 from txndb.errors import SqlError
 from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch, Scratch
 from txndb.resources.limits import NodeLimits
-from txndb.sql.executor import memory
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import sort
+from txndb.sql.executor.spill import files as memory
 
 SERIES = "generate_series(1, 9000) g"
 QUERIES = (

@@ -8,7 +8,7 @@ from txndb.errors import FeatureNotSupportedError
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.transient_rows import decode_transient, transient_span
+from txndb.sql.executor.writes.transient_rows import decode_transient, transient_span
 from txndb.sql.replication.published import publishing, row_filter
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.session.session import Session
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.snapshots import SnapshotReads
 
 COUNT = 700
 """Enough rows to fill several scan pages."""

@@ -11,8 +11,8 @@ from tests.fuzz.differential.graphs import Graph, GraphChanges
 from tests.fuzz.differential.tree import POSTGRES
 from tests.support.sql.harness import Database, error_of, new_session, outcome, rows, run_async
 from txndb.releases.versions import Since
-from txndb.sql.executor import child_search, constraint_queue
-from txndb.sql.executor.lookahead import NO_LOOKAHEAD
+from txndb.sql.executor.constraints import child_search, constraint_queue
+from txndb.sql.executor.constraints.lookahead import NO_LOOKAHEAD
 
 PARENTS = 300
 

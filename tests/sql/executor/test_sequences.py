@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, outcome, run_async
-from txndb.sql.executor.sequence_cache import BLOCK_NUMBERS
+from txndb.sql.executor.sequences.cache import BLOCK_NUMBERS
 from txndb.sql.session.session import Session
 
 ROWS = 3 * BLOCK_NUMBERS + 8

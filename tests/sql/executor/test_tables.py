@@ -12,7 +12,7 @@ from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.sql.ddl.garbage import collect_garbage, read_retired
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.writer import read_index_values
+from txndb.sql.executor.writes.writer import read_index_values
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock
 from txndb.txn.coordinator import Transaction

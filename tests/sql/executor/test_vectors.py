@@ -9,9 +9,9 @@ import txndb
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.ddl import centroids
+from txndb.sql.executor.indexes.vector_index import quantize
 from txndb.sql.executor.operators import nearest_scan
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.vector_index import quantize
 from txndb.sql.types import embeddings, hstore
 from txndb.sql.types.core import VECTOR
 from txndb.sql.types.numeric.floats import format_float4

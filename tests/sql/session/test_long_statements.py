@@ -13,7 +13,7 @@ from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError
 from txndb.resources import limits
-from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.optimizer.planner import plan_statement

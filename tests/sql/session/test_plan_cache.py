@@ -10,7 +10,7 @@ from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.snapshot import MEMO_SWEEP_MIN
 from txndb.sql.executor import table
 from txndb.sql.executor.operators import locking_scan
-from txndb.sql.executor.sequences import sequence_functions
+from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.routines import runtime
 from txndb.sql.session.block import reading
 from txndb.sql.session.planning import planner

@@ -17,7 +17,7 @@ from txndb.sql.session import streaming
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
 from txndb.txn.coordinator import Transaction
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.snapshots import SnapshotReads
 
 COUNT = 1000
 """The number of rows in the test table, chosen so that a scan needs more than one page to read them."""

@@ -25,8 +25,8 @@ from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
+from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.routing import RangeCache, Sender
-from txndb.txn.snapshots import SnapshotReads
 from txndb.txn.upgrades import LostUpgrades
 
 START_US = 1_000_000_000

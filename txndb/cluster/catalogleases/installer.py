@@ -18,7 +18,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.txn.api import ReadView
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.snapshots import SnapshotReads
 
 
 class LoadedCatalog(NamedTuple):

@@ -18,9 +18,9 @@ from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import LookupKey, is_list
-from txndb.txn import yielding
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
+from txndb.txn.locks import yielding
 
 CHANGED: Final = "a schema change affected an object that the transaction uses"
 USERS_POLL_S: Final = 0.002

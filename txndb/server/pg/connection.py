@@ -69,7 +69,7 @@ from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.bridge import CannotWaitError, bridged
 from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.replication.commands import StartReplication, is_command
 from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result

@@ -15,7 +15,7 @@ from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage
-from txndb.sql.executor.writer import PREFETCHED_ROWS_MAX
+from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX
 from txndb.sql.session.session import Session
 
 _DESCRIBE: Final = frontend.Describe("P", "")

@@ -12,15 +12,15 @@ from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.executor import foreign_keys
-from txndb.sql.executor.bounds import BoundsCode
+from txndb.sql.executor.constraints import foreign_keys
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView
-from txndb.sql.executor.sequence_cache import Counter, SequenceCache
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.scans.bounds import BoundsCode
+from txndb.sql.executor.sequences.cache import Counter, SequenceCache
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.session.api import Result
@@ -28,7 +28,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn
-from txndb.txn.snapshots import SnapshotReads
+from txndb.txn.reads.snapshots import SnapshotReads
 
 _dispatch = Session.dispatch
 _choose = LockRows._choose

@@ -18,7 +18,7 @@ from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands import replication
 from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.executor import transient_rows
+from txndb.sql.executor.writes import transient_rows
 from txndb.sql.replication import slots, stream
 from txndb.sql.replication.feed import Window
 from txndb.sql.replication.pgoutput import PgOutput, RelationWriter

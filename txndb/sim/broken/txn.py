@@ -10,7 +10,7 @@ from txndb.primitives.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.sim.broken.variants import Variant
-from txndb.txn import optimistic_scan, recovery
+from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.spilled import SpilledWrites
@@ -19,9 +19,10 @@ from txndb.txn.commit.committer import Committer
 from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher, Unfinished
 from txndb.txn.gateway import Gateway
-from txndb.txn.locking import Locker
+from txndb.txn.locks.locking import Locker
+from txndb.txn.reads import optimistic_scan
+from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.routing import Sender
-from txndb.txn.snapshots import SnapshotReads
 
 _fence = recovery.fence
 _fix = SnapshotReads.fix

@@ -12,11 +12,11 @@ from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
 from txndb.sql.session.block import Block
-from txndb.txn import yielding
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.footprint import LockFootprint
 from txndb.txn.gateway import Gateway
+from txndb.txn.locks import yielding
 
 _forbid_yield = Transaction.forbid_yield
 

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.functions import literal
-from txndb.sql.binder.restorer import Restorer, unique_names
+from txndb.sql.binder.definitions.restorer import Restorer, unique_names
+from txndb.sql.binder.scalar.functions import literal
 from txndb.sql.catalog.definitions import Definition, Node, Value
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.extensions import function_qualifier, member_qualifier, type_prefix

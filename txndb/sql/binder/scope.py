@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.binder.definitions.resolver import Resolver, list_node
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
-from txndb.sql.binder.resolver import Resolver, list_node
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, Reference, node

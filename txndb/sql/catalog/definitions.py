@@ -1,7 +1,8 @@
 """The stored form of a definition: a view's query, a default, a CHECK, a policy, an index expression and the like.
 
-A definition is a tree of `Node`s in which every name is resolved. `binder.resolver` builds it, and `binder.restorer`
-turns it back into syntax. Most kinds of node mirror SQL's grammar (`binder.tree_format`). These refer to the catalog:
+A definition is a tree of `Node`s in which every name is resolved. `binder.definitions.resolver` builds it, and
+`binder.definitions.restorer` turns it back into syntax. Most kinds of node mirror SQL's grammar
+(`binder.definitions.tree_format`). These refer to the catalog:
 
     relation(id, only)                  a table, view or sequence
     column(range, owner, position, slot)  a column of a FROM item. `owner` is the id of its relation or composite type,

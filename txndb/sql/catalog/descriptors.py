@@ -230,8 +230,8 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     method: str = "btree"
     """The declared method. How the index is stored depends on its operator classes."""
     opclasses: tuple[str, ...] = msgspec.field(default=(), name="classes")
-    """The operator class of each column, for an inverted index (`executor.inverted`) or a vector index
-    (`executor.vector_index`). An index without them is ordered by its columns."""
+    """The operator class of each column, for an inverted index (`executor.indexes.inverted`) or a vector index
+    (`executor.indexes.vector_index`). An index without them is ordered by its columns."""
     valid: bool = True
     """False during a concurrent build: writers maintain the index, but queries do not use it."""
     operators: tuple[str, ...] = ()

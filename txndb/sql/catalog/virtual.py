@@ -109,7 +109,7 @@ class RoleSwitcher(Protocol):
 
 
 class SequenceAccess(Protocol):
-    """A session's access to sequences. See `executor.sequences.SequenceState`."""
+    """A session's access to sequences. See `executor.sequences.functions.functions.SequenceState`."""
 
     def next_rowid(self, floor: int = 0) -> int: ...
     def next_rowids(self, count: int, floor: int) -> Sequence[int]: ...

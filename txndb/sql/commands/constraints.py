@@ -11,7 +11,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.executor.pending_checks import run_deferred_checks
+from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading

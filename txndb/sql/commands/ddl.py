@@ -18,7 +18,7 @@ from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.indexes import tables_to_reindex
 from txndb.sql.ddl.spans import span_of, split_keys
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind

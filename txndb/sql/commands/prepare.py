@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.scalar.coerce import resolve_type_name
+from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.parse import ast

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.expressions import ExprBinder, no_rows
-from txndb.sql.binder.overloads import is_determined
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
+from txndb.sql.binder.scalar.overloads import is_determined
+from txndb.sql.binder.scalar.user_aggregates import called_id, plain_call
 from txndb.sql.binder.scope import Scope, must_be_here
-from txndb.sql.binder.user_aggregates import called_id, plain_call
 from txndb.sql.catalog.descriptors import AggregateDesc, ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.routines import argument_of, store_routine

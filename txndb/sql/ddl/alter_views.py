@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.targets import simple_source
-from txndb.sql.binder.views import query_of_view
+from txndb.sql.binder.modify.targets import simple_source
+from txndb.sql.binder.query.views import query_of_view
 from txndb.sql.catalog.descriptors import SequenceDesc, ViewDesc, undefined_column
 from txndb.sql.ddl.alter import alter_table
 from txndb.sql.ddl.context import DdlContext

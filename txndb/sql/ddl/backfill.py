@@ -26,7 +26,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.releases.versions import Since
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
-from txndb.sql.binder.dml import default_of
+from txndb.sql.binder.modify.dml import default_of
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     IndexDesc,
@@ -49,10 +49,10 @@ from txndb.sql.ddl.index_columns import (
 )
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.pushdown import Rows as AllRows
-from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.scans.pushdown import Rows as AllRows
+from txndb.sql.executor.scans.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
-from txndb.sql.executor.writer import size_check, value_text
+from txndb.sql.executor.writes.writer import size_check, value_text
 from txndb.sql.types.context import EvalContext
 from txndb.txn.api import KV, ReadView, Span, Txn
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer

@@ -14,8 +14,8 @@ from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import computing_virtual
+from txndb.sql.executor.indexes.vector_index import CENTROID_CODE_MAX, is_angular, quantize
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.executor.vector_index import CENTROID_CODE_MAX, is_angular, quantize
 from txndb.sql.types.embeddings import Array, load, numpy
 
 CENTROID_BYTES_MAX: Final = 256 * 1024

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.collations import find_collation, user_collation
+from txndb.sql.binder.scalar.collations import find_collation, user_collation
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, TypeDesc
 from txndb.sql.catalog.key_versions import with_local_key_version

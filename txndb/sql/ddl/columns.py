@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.binder.coerce import coerce, type_display
-from txndb.sql.binder.dml import assign, default_of
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.modify.dml import assign, default_of
+from txndb.sql.binder.scalar.coerce import coerce, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import Address, with_definitions

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from txndb.errors import best_effort
 from txndb.releases.versions import Since
-from txndb.sql.binder.dml import assign, next_value
+from txndb.sql.binder.modify.dml import assign, next_value
 from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition, Node, transformed

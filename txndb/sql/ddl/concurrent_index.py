@@ -28,7 +28,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import bind_index_columns, computing
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.writer import size_check
+from txndb.sql.executor.writes.writer import size_check
 from txndb.txn.api import Lock, ReadView
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.catalog.dependencies import Address, Part
 from txndb.sql.catalog.descriptors import (
     CheckDesc,

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.binder.variables import Variables
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
 from txndb.sql.catalog.descriptors import (

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.dml import next_value
-from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.modify.dml import next_value
+from txndb.sql.binder.scalar.coerce import resolve_type_name
+from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
     INDEX_DEFINITION,

@@ -12,21 +12,21 @@ from typing import Any, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.dml import assign, bind_default
-from txndb.sql.binder.domains import base_type, bind_check
-from txndb.sql.binder.expressions import ExprBinder, no_rows
-from txndb.sql.binder.from_clause import check_unreferenced_ctes, make_scan
-from txndb.sql.binder.policies import policy_binder
-from txndb.sql.binder.queries import QueryBinder
-from txndb.sql.binder.resolver import (
+from txndb.sql.binder.definitions.resolver import (
     OWN_TABLE,
     POSITION_SHIFT,
     Resolver,
     name_stored_columns,
     with_unique_positions,
 )
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.modify.dml import assign, bind_default
+from txndb.sql.binder.query.from_clause import check_unreferenced_ctes, make_scan
+from txndb.sql.binder.query.policies import policy_binder
+from txndb.sql.binder.query.queries import QueryBinder
+from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.domains import base_type, bind_check
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import with_definitions

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.dml import assign
-from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.modify.dml import assign
+from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, column_type, recorded
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.collations import named_collation, with_collation

@@ -18,7 +18,7 @@ from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, table_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
+from txndb.sql.executor.constraints.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.txn.api import Lock

@@ -1,9 +1,9 @@
 """The hidden generated columns that represent the expressions of expression indexes and the predicates of partial ones.
 
 With these columns in a row, keys and uniqueness work as for any other index. As in CockroachDB, such a column is
-virtual: it belongs to one index, and its values are stored with that index (`executor.index_values`), not in the
-table's rows. It is renumbered as needed to stay after the stored columns. An index from before cluster version 5 uses
-stored columns instead, which it may share with other indexes.
+virtual: it belongs to one index, and its values are stored with that index (`executor.indexes.index_values`), not in
+the table's rows. It is renumbered as needed to stay after the stored columns. An index from before cluster version 5
+uses stored columns instead, which it may share with other indexes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.dml import guarded_by_predicates
+from txndb.sql.binder.modify.dml import guarded_by_predicates
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, holds_index_expression

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.collations import find_collation
+from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
     ColumnDesc,
@@ -29,7 +29,7 @@ from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, co
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.ddl.privileges import must_own
-from txndb.sql.executor.vector_index import DIMENSIONS_MAX
+from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.collations import find_collation
+from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
     PATTERN_CLASSES,

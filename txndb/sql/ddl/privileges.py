@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.collations import user_collation
+from txndb.sql.binder.scalar.collations import user_collation
 from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
 from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog

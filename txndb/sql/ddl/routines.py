@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.calls import gives_whole_result, result_type
-from txndb.sql.binder.overloads import is_determined, visible_functions
+from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
+from txndb.sql.binder.scalar.overloads import is_determined, visible_functions
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc

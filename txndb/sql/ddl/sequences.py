@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc, undefined_column
 from txndb.sql.catalog.renumber import renumbered
 from txndb.sql.catalog.store import sequence_key
@@ -18,7 +18,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import with_persistence
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
-from txndb.sql.executor.sequences import SequenceState
+from txndb.sql.executor.sequences.functions import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import format_type

@@ -19,8 +19,8 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import types
-from txndb.sql.binder.dml import assign
-from txndb.sql.binder.expressions import ExprBinder, no_rows
+from txndb.sql.binder.modify.dml import assign
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
@@ -28,7 +28,7 @@ from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import find_table, place_of
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.index_values import ENTRIES
+from txndb.sql.executor.indexes.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.overloads import visible_functions
+from txndb.sql.binder.scalar.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.virtual import VirtualTable

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.queries import QueryBinder
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.modify.targets import DmlTarget
+from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
-from txndb.sql.binder.targets import DmlTarget
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, column_type, rowid_key
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.alter_views import check_view_options

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
@@ -29,7 +29,7 @@ from txndb.sql.executor.codegen import (
     row_tuple,
 )
 from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
-from txndb.sql.executor.nearest import distance_keys
+from txndb.sql.executor.indexes.nearest import distance_keys
 from txndb.sql.executor.operators import base as ops
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
@@ -51,11 +51,11 @@ from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FoldedRows, plain_rows
 from txndb.sql.executor.operators.window import Function, Window
-from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
 from txndb.sql.executor.read_committed import KeysOf
-from txndb.sql.executor.sizes import short_key
+from txndb.sql.executor.scans.pushdown import Groups, can_aggregate_partially, state_reader
+from txndb.sql.executor.spill.sizes import short_key
 from txndb.sql.executor.table import table_codec
-from txndb.sql.executor.writer import ParentsOf
+from txndb.sql.executor.writes.writer import ParentsOf
 from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from txndb.encoding.columns import columns_decoder
 from txndb.encoding.rows import is_plain, narrow_decoder, pays_to_skip
-from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Codegen, batch_filter, batch_project, row_tuple
-from txndb.sql.executor.inverted import InvertedCodec
+from txndb.sql.executor.indexes.inverted import InvertedCodec
+from txndb.sql.executor.indexes.vector_index import VectorCodec
 from txndb.sql.executor.operators.base import Operator
 from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
@@ -26,11 +26,11 @@ from txndb.sql.executor.operators.scan import (
     ShortScan,
     SpanScan,
 )
-from txndb.sql.executor.pushdown import ROW_BYTES_MIN, Columns, Groups, Nearest
-from txndb.sql.executor.pushdown import Rows as AllRows
-from txndb.sql.executor.scan_spec import ALL_PAGES, Program, can_express, make_program
+from txndb.sql.executor.scans.bounds import BoundsCode
+from txndb.sql.executor.scans.pushdown import ROW_BYTES_MIN, Columns, Groups, Nearest
+from txndb.sql.executor.scans.pushdown import Rows as AllRows
+from txndb.sql.executor.scans.scan_spec import ALL_PAGES, Program, can_express, make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Expr, columns_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.sql.binder.fk_relations import keyed_columns
+from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan import physical as ph

@@ -31,9 +31,9 @@ from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.functions import source_namespace
+from txndb.sql.binder.scalar.functions import source_namespace
 from txndb.sql.bridge import require_yield_points, yield_point
-from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.functions.arrays import array_of_arrays
 from txndb.sql.large_values import (
     counted,

@@ -12,10 +12,10 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.memory import LastingAccount, MemoryAccount
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.spool import Spool
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.files import LastingAccount, MemoryAccount
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.trigger_events import TriggerEvent, TriggerState

@@ -5,8 +5,8 @@ from __future__ import annotations
 from sys import getsizeof
 from typing import Any, NamedTuple
 
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.trigger_events import TriggerEvent
 
 

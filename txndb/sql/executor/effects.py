@@ -12,10 +12,10 @@ from collections.abc import AsyncIterator, Callable, Iterable
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.calls import has_side_effects
+from txndb.sql.binder.scalar.calls import has_side_effects
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.logical import JoinKind, StatementKind
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, MergeJoin, Physical, Plan

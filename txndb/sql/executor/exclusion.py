@@ -22,7 +22,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import full_txn
-from txndb.sql.executor.writer import txn_of, value_text
+from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType

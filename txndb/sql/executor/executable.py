@@ -21,15 +21,15 @@ from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.by_key import is_by_key
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.foreign_keys import parents_to_prefetch
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.effects import Effects
-from txndb.sql.executor.foreign_keys import parents_to_prefetch
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
+from txndb.sql.executor.spill.stores import ResultRows, as_list
 from txndb.sql.executor.statement_snapshot import hiding_writes
-from txndb.sql.executor.stores import ResultRows, as_list
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (

@@ -11,20 +11,20 @@ from typing import Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.by_key import reads_table
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import WRITTEN_ROWS_MAX, ModifyTable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.operators.locked_point import LockedPoint
 from txndb.sql.executor.read_committed import read_committed_view
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
-from txndb.sql.executor.stores import as_list
-from txndb.sql.executor.writer import txn_of
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
+from txndb.sql.executor.spill.stores import as_list
+from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.plan.expr import is_volatile
 from txndb.sql.plan.physical import InsertPlan
 from txndb.txn.api import Lock
-from txndb.txn.locking import with_existence_keys
+from txndb.txn.locks.locking import with_existence_keys
 
 EXECUTION_WORK: Final = 32
 """The cost of one execution, counted in rows of an ordinary operator."""

@@ -20,8 +20,8 @@ from txndb.errors import InternalError
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.sql.executor.codegen import Rows
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.buffer.key_set import KeySet
 

@@ -33,9 +33,9 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.key_versions import has_outdated_keys
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
-from txndb.sql.executor.index_values import ENTRIES, IndexValues, virtual_inputs
-from txndb.sql.executor.inverted import InvertedCodec
-from txndb.sql.executor.vector_index import VectorCodec
+from txndb.sql.executor.indexes.index_values import ENTRIES, IndexValues, virtual_inputs
+from txndb.sql.executor.indexes.inverted import InvertedCodec
+from txndb.sql.executor.indexes.vector_index import VectorCodec
 from txndb.sql.optimizer.access_paths import stored_positions
 from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form

@@ -6,9 +6,9 @@ from sys import getsizeof
 from typing import NamedTuple
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
-from txndb.sql.executor.memory import spilled_by_reference
-from txndb.sql.executor.sizes import value_bytes
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.files import spilled_by_reference
+from txndb.sql.executor.spill.sizes import value_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.types.nested.records import Record
 
 

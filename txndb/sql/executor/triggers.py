@@ -24,7 +24,7 @@ from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.trigger_events import TransitionCapture, TriggerEvent, TriggerState
-from txndb.sql.executor.writer import txn_of
+from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator
 from itertools import count
 
-from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, holds_index_expression
 from txndb.sql.explain.expressions import ColumnText, ExprPrinter, as_array, conjunction
 from txndb.sql.explain.nodes import Node, Properties

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.inheritance import stored_row
+from txndb.sql.binder.query.inheritance import stored_row
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import AccessPaths
 from txndb.sql.optimizer.context import PlanContext, Wanted, above

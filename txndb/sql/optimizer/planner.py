@@ -11,17 +11,17 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import TARGETS_MAX
-from txndb.sql.binder.calls import bind_routine, has_side_effects
-from txndb.sql.binder.child_tables import bind_child_tables
-from txndb.sql.binder.dml import BoundDml, DmlBinder
-from txndb.sql.binder.dml_policies import with_privilege_checks
-from txndb.sql.binder.expressions import ExprBinder, no_rows
-from txndb.sql.binder.from_clause import check_unreferenced_ctes
-from txndb.sql.binder.inheritance import is_append_rel
-from txndb.sql.binder.merge import bind_merge
-from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.modify.child_tables import bind_child_tables
+from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
+from txndb.sql.binder.modify.dml_policies import with_privilege_checks
+from txndb.sql.binder.modify.merge import bind_merge
+from txndb.sql.binder.query.from_clause import check_unreferenced_ctes
+from txndb.sql.binder.query.inheritance import is_append_rel
+from txndb.sql.binder.query.queries import QueryBinder
+from txndb.sql.binder.scalar.calls import bind_routine, has_side_effects
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
+from txndb.sql.binder.scalar.void_params import untype_void_params
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.binder.void_params import untype_void_params
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import TableDesc

@@ -11,16 +11,16 @@ from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.calls import result_type
-from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.collations import find_collation, under_collation
-from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.expressions import ExprBinder, no_rows
-from txndb.sql.binder.fields import place_of_field
-from txndb.sql.binder.resolver import name_stored_columns
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.resolver import name_stored_columns
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.scalar.calls import result_type
+from txndb.sql.binder.scalar.coerce import resolve_type_name
+from txndb.sql.binder.scalar.collations import find_collation, under_collation
+from txndb.sql.binder.scalar.domains import find_domain
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
+from txndb.sql.binder.scalar.fields import place_of_field
+from txndb.sql.binder.scalar.variables import TRANSITION, Variables, argument_slots
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.binder.variables import TRANSITION, Variables, argument_slots
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of, row_type_of

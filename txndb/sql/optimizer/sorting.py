@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.calls import has_side_effects
+from txndb.sql.binder.scalar.calls import has_side_effects
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, Order, PlanContext, Wanted, above
 from txndb.sql.optimizer.nearest import nearest_search

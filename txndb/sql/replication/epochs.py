@@ -27,7 +27,7 @@ from txndb.sql.catalog.publications import (
 from txndb.sql.catalog.replacements import Rewrite, Truncation, read_replacement
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, load_catalog, read_version
-from txndb.sql.executor.transient_rows import transient_span
+from txndb.sql.executor.writes.transient_rows import transient_span
 from txndb.sql.replication.feed import Window
 from txndb.sql.replication.plugin import Plugin
 from txndb.sql.replication.positions import end_of

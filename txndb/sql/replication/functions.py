@@ -19,7 +19,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.slots import Slot, put_slot, read_slot
 from txndb.sql.catalog.virtual import CatalogContext, SessionEvalContext
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.replication import slots

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ColumnDesc, PublicationDesc, TableDesc, column_type

@@ -14,7 +14,7 @@ import msgspec
 from txndb.encoding.keys import decode_table_prefix
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.executor.transient_rows import decode_transient, transient_span
+from txndb.sql.executor.writes.transient_rows import decode_transient, transient_span
 from txndb.sql.replication.epochs import Epoch, primary_span, spans_of
 from txndb.sql.replication.feed import ChangeFeed, Window
 from txndb.sql.replication.positions import end_of

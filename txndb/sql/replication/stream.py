@@ -24,7 +24,7 @@ from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.slots import Slot, invalid_slot
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import TableCodec, table_codec
 from txndb.sql.replication.epochs import Epoch, epoch_at, epochs_in
 from txndb.sql.replication.feed import ChangeFeed, Window

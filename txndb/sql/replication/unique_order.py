@@ -18,9 +18,9 @@ import msgspec
 
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.executor.index_values import IndexValues, virtual_inputs
+from txndb.sql.executor.indexes.index_values import IndexValues, virtual_inputs
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
-from txndb.sql.executor.transient_rows import TransientRow, decode_transient
+from txndb.sql.executor.writes.transient_rows import TransientRow, decode_transient
 from txndb.sql.replication.plugin import DELETE, INSERT, UPDATE
 from txndb.sql.replication.sorting import Group, Images
 from txndb.txn.api import KV

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.coerce import coerce_explicitly
-from txndb.sql.binder.expressions import ExprBinder, no_rows
-from txndb.sql.binder.fields import all_fields, unless_null
-from txndb.sql.binder.inline_subqueries import InlineQuery
+from txndb.sql.binder.scalar.coerce import coerce_explicitly
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
+from txndb.sql.binder.scalar.fields import all_fields, unless_null
+from txndb.sql.binder.scalar.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of

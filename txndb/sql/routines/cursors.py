@@ -11,7 +11,7 @@ from typing import cast
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.physical import OutputColumn

@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.calls import gives_whole_result
-from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.fields import with_field
+from txndb.sql.binder.scalar.calls import gives_whole_result
+from txndb.sql.binder.scalar.domains import find_domain
+from txndb.sql.binder.scalar.fields import with_field
+from txndb.sql.binder.scalar.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.optimizer.routine_bodies import DeclaredType, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl

@@ -14,8 +14,8 @@ from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.inline_subqueries import InlineQuery
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.scalar.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE

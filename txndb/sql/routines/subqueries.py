@@ -1,4 +1,4 @@
-"""Plans and builds the operators of subqueries that run inside an expression (`binder.inline_subqueries`)."""
+"""Plans and builds the operators of subqueries that run inside an expression (`binder.scalar.inline_subqueries`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.inline_subqueries import InlineQuery
+from txndb.sql.binder.scalar.inline_subqueries import InlineQuery
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder

@@ -12,8 +12,8 @@ from typing import Protocol, cast
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.resources.scheduler import Flow
-from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.expressions import ExprBinder, no_rows
+from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.catalog.descriptors import RoleDesc
@@ -23,9 +23,9 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionEvalContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
-from txndb.sql.executor.memory import LastingAccount
 from txndb.sql.executor.routine_runtime import routines_of
-from txndb.sql.executor.sequences import SequenceState
+from txndb.sql.executor.sequences.functions import SequenceState
+from txndb.sql.executor.spill.files import LastingAccount
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.sql.executor.stores import RowStore, as_list
+from txndb.sql.executor.spill.stores import RowStore, as_list
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext

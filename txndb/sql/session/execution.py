@@ -21,7 +21,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
-from txndb.sql.executor.stores import pieces_of
+from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.block import Block

@@ -15,8 +15,8 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.sequence_cache import SequenceCache
-from txndb.sql.executor.sequences import sequence_functions
+from txndb.sql.executor.sequences.cache import SequenceCache
+from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.lifting import Lifting, confirm_lifting

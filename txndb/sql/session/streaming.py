@@ -19,8 +19,8 @@ from typing import Final
 from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.guard import Guard
 

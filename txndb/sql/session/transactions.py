@@ -22,7 +22,7 @@ from typing import Final, TypeVar, cast
 from txndb.errors import InternalError, OverloadedError, RetryError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
-from txndb.sql.executor.pending_checks import run_deferred_checks
+from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
 from txndb.sql.session.block import WEAK_LEVELS, Block, SavepointMark
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries

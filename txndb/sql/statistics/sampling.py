@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from txndb.encoding.rows import rows_apart
 from txndb.sql.executor.codegen import Codegen
-from txndb.sql.executor.pushdown import Rows
-from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.scans.pushdown import Rows
+from txndb.sql.executor.scans.scan_spec import make_program
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.executor.writer import in_turns, read_index_values
+from txndb.sql.executor.writes.writer import in_turns, read_index_values
 from txndb.txn.api import Lock, ReadView
 
 SAMPLE_BYTES_MAX: Final = 32 * 1024 * 1024

@@ -15,7 +15,7 @@ from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import TableSummary
-from txndb.sql.executor.index_values import virtual_inputs
+from txndb.sql.executor.indexes.index_values import virtual_inputs
 from txndb.sql.statistics.analyze import analyze
 from txndb.sql.statistics.cache import NO_SUMMARY, StatisticsCache
 from txndb.sql.statistics.sizes import FIRST_ENTRIES, RangeSizes, index_span, measure

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.codegen import Codegen
-from txndb.sql.executor.pushdown import Groups, read_groups
-from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.scans.pushdown import Groups, read_groups
+from txndb.sql.executor.scans.scan_spec import make_program
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate

@@ -15,7 +15,7 @@ from typing import Final
 
 from txndb.errors import ProtocolError, TxndbError
 from txndb.memory.budget import MemoryBudget
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.pgoutput import (
     ROW_EVENTS,

@@ -13,9 +13,9 @@ from typing import Final
 
 from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.collations import recorded_collation
+from txndb.sql.binder.definitions.restorer import Restorer
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
-from txndb.sql.binder.restorer import Restorer
+from txndb.sql.binder.scalar.collations import recorded_collation
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import acl_of
 from txndb.sql.catalog.definitions import Definition

@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.sql.binder.modify.targets import simple_source
+from txndb.sql.binder.query.views import query_of_view
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.binder.targets import simple_source
-from txndb.sql.binder.views import query_of_view
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.virtual import CatalogContext

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from txndb.sql.binder.restorer import Restorer
+from txndb.sql.binder.definitions.restorer import Restorer
 from txndb.sql.catalog.dependencies import edges_of
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog

@@ -55,7 +55,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     """The collation of a text type or an array of text. None means the default order, by code point.
 
     The jsonb type is given a collation only where its values are sorted or compared for order (see
-    `binder.collations`).
+    `binder.scalar.collations`).
     """
 
     def with_collation(self, collation: Collation | None) -> SqlType:

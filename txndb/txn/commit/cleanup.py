@@ -13,7 +13,7 @@ from typing import Final
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
-from txndb.txn import compat, held_locks, recovery
+from txndb.txn import compat, recovery
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.participants import Participants
 from txndb.txn.commit.write_set import WriteSet
@@ -21,6 +21,7 @@ from txndb.txn.dispatch import expect, send_to_key
 from txndb.txn.finishing import Unfinished
 from txndb.txn.gateway import Gateway
 from txndb.txn.gather import gather
+from txndb.txn.locks import held_locks
 from txndb.txn.state import CommitProtocol
 
 TIMEOUT_US: Final = 600_000_000

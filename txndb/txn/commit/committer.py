@@ -28,7 +28,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.releases.versions import Since
 from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
-from txndb.txn import held_locks, optimistic_scan, recovery
+from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.anchor import AnchorClient
@@ -39,7 +39,9 @@ from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
 from txndb.txn.commit.write_set import WriteSet
 from txndb.txn.dispatch import RangeMoved
 from txndb.txn.gateway import Gateway, must_be_bounded, new_attempt_id
-from txndb.txn.locking import Locker, StoredValues
+from txndb.txn.locks import held_locks
+from txndb.txn.locks.locking import Locker, StoredValues
+from txndb.txn.reads import optimistic_scan
 from txndb.txn.state import CommitProtocol, Phase
 
 RENEWED_AFTER_US = OUTCOME_TTL_US // 10

@@ -20,7 +20,7 @@ from txndb.sql.commands.copy.layout import Layout, copied_columns, layout_of
 from txndb.sql.commands.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.writer import in_turns
+from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.session.api import Result, RowStream

@@ -20,7 +20,7 @@ from txndb.errors import (
 )
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.targets import has_instead, view_as_table
+from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import ViewDesc, column_type
 from txndb.sql.commands.copy.binary import BinaryReader
@@ -30,7 +30,7 @@ from txndb.sql.commands.copy.insertion import insert_statement, stored_rows
 from txndb.sql.commands.copy.layout import copied_columns, layout_of
 from txndb.sql.commands.copy.rows import RowBuffer, RowReader
 from txndb.sql.ddl.lookup import find_table, schema_id_of
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.parse import ast

@@ -18,7 +18,7 @@ from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import full_txn
-from txndb.sql.executor.writer import txn_of
+from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import format_text
 from txndb.txn.api import Lock, ScanOptions, Txn

@@ -19,7 +19,7 @@ from txndb.sql.commands.subscriptions.ownership import as_owner, run_deferred_as
 from txndb.sql.commands.subscriptions.tables import install_new_storage, with_partitions
 from txndb.sql.ddl.drop import truncate_table
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.triggers import Triggers

@@ -28,13 +28,13 @@ from txndb.sql.commands.subscriptions.finder import Matches
 from txndb.sql.commands.subscriptions.ownership import as_owner
 from txndb.sql.commands.subscriptions.target import Target
 from txndb.sql.executor.codegen import Row, Rows
-from txndb.sql.executor.constraint_queue import run_after_checks
+from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.modify.state import ROW_WORK, RelationState
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes, written_rows
 from txndb.sql.executor.triggers import Triggers
-from txndb.sql.executor.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
+from txndb.sql.executor.writes.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
 from txndb.sql.jobs.records import (
     TEXT_CHARS_MAX,
 )

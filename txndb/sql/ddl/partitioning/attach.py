@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.inheritance import partition_condition
+from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (
     ancestors_of,

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.binder.dml import bind_default
-from txndb.sql.binder.expressions import start_of
+from txndb.sql.binder.modify.dml import bind_default
+from txndb.sql.binder.scalar.expressions import start_of
 from txndb.sql.catalog.descriptors import BoundDatum, ColumnDesc, KeyPart, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_of

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog

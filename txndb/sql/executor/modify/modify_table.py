@@ -21,8 +21,8 @@ from txndb.sql.executor.modify.state import ModifyState
 from txndb.sql.executor.modify.statement import CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes, written_rows
-from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.statement_snapshot import hiding_writes
 from txndb.sql.plan.physical import InsertPlan, ModifyPlan, UpdatePlan
 from txndb.txn.coordinator import Transaction

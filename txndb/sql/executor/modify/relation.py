@@ -16,7 +16,7 @@ from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.executor.transactions import PointTxn, full_txn
-from txndb.sql.executor.writer import (
+from txndb.sql.executor.writes.writer import (
     Constraints,
     RowWriter,
     check_moves,

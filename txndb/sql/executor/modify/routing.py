@@ -1,7 +1,7 @@
 """Tuple routing: finds the child table that stores a row of a partitioned table or of an inheritance hierarchy.
 
-The statement's expressions use the *root layout*, which is that of the append relation (`binder.inheritance`): the
-columns of the named table, then the id of the child, then the row as the child stores it.
+The statement's expressions use the *root layout*, which is that of the append relation (`binder.query.inheritance`):
+the columns of the named table, then the id of the child, then the row as the child stores it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_conditio
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.writer import in_turns
+from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
 from txndb.sql.types import format_text

@@ -26,7 +26,7 @@ from txndb.sql.executor.modify.statement import EVENTS, CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.triggers import Triggers
-from txndb.sql.executor.writer import is_referenced, txn_of
+from txndb.sql.executor.writes.writer import is_referenced, txn_of
 
 ROW_WORK: Final = 32
 """The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""

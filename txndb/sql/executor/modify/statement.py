@@ -11,7 +11,7 @@ from txndb.sql.executor.codegen import Codegen, Row, bounded_assign, bounded_pro
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
-from txndb.sql.executor.stores import ResultRows
+from txndb.sql.executor.spill.stores import ResultRows
 from txndb.sql.plan.physical import (
     ConstantRows,
     DeletePlan,

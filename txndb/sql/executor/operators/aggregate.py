@@ -10,17 +10,17 @@ from typing import Any, Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import require_yield_points
-from txndb.sql.executor.accumulate import CellAggregate, initial_source, keeps_values, step_lines
-from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Partitions
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.kept_values import KeptValues
 from txndb.sql.executor.operators.scan import pushed_down
-from txndb.sql.executor.pushdown import read_groups
-from txndb.sql.executor.scan_spec import Program
-from txndb.sql.executor.sizes import in_batches, rows_bytes, value_bytes
+from txndb.sql.executor.scans.accumulate import CellAggregate, initial_source, keeps_values, step_lines
+from txndb.sql.executor.scans.bounds import BoundsCode
+from txndb.sql.executor.scans.pushdown import read_groups
+from txndb.sql.executor.scans.scan_spec import Program
+from txndb.sql.executor.spill.files import MemoryAccount, Partitions
+from txndb.sql.executor.spill.sizes import in_batches, rows_bytes, value_bytes
 from txndb.sql.functions.definition import identity
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate

@@ -11,10 +11,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import LastingAccount, MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes, value_bytes
-from txndb.sql.executor.stores import RowStore, ValueSet
+from txndb.sql.executor.spill.files import LastingAccount, MemoryAccount
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes, value_bytes
+from txndb.sql.executor.spill.stores import RowStore, ValueSet
 from txndb.sql.large_values import tracked
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
 from txndb.sql.plan.logical import ApplyKind

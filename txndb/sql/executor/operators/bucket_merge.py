@@ -16,7 +16,7 @@ from typing import Final
 
 from txndb.encoding.keys import decode_element
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
-from txndb.sql.executor.sizes import BATCH_BYTES
+from txndb.sql.executor.spill.sizes import BATCH_BYTES
 from txndb.txn.api import KeyValue, ScanOptions, Span
 
 SPANS_AT_ONCE: Final = 64

@@ -7,7 +7,6 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.partitioned import (
     Entries,
@@ -17,7 +16,8 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
-from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes
+from txndb.sql.executor.spill.files import MemoryAccount, Ref
+from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 
 
 class Distinct(Operator):

@@ -15,9 +15,9 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS
-from txndb.sql.executor.memory import MemoryAccount
-from txndb.sql.executor.sizes import in_batches
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.sizes import in_batches
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.representations import ValueKind

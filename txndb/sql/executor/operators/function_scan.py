@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import zip_longest
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.executor.codegen import Row
 from txndb.sql.functions.lookup import resolve_set
 from txndb.sql.types import EvalContext

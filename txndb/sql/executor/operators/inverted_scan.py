@@ -9,10 +9,10 @@ from typing import Final
 from txndb.encoding.keys import prefix_end
 from txndb.sql.bridge import interruptible
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.inverted import InvertedCodec
+from txndb.sql.executor.indexes.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, Values, scan_spans
-from txndb.sql.executor.stores import ValueSet
+from txndb.sql.executor.spill.stores import ValueSet
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.plan.physical import InvertedSearch
 from txndb.txn.api import Lock, ScanOptions, Span

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.partitioned import (
@@ -20,8 +19,9 @@ from txndb.sql.executor.operators.partitioned import (
     positioned,
 )
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
-from txndb.sql.executor.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
-from txndb.sql.executor.stores import RowStore, pieces_of
+from txndb.sql.executor.spill.files import MemoryAccount, Ref
+from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
+from txndb.sql.executor.spill.stores import RowStore, pieces_of
 from txndb.sql.plan.logical import JoinKind
 
 AFTER_LEFT_ROWS: Final = 1 << 60

@@ -13,15 +13,15 @@ from itertools import groupby, islice, repeat
 from operator import itemgetter
 from typing import Any, Final
 
-from txndb.sql.executor.accumulate import CellAggregate
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import Partitions
 from txndb.sql.executor.operators.base import Operator, Rows, StoredRows
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.sort import Order, Sort
-from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes, short_key
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.scans.accumulate import CellAggregate
+from txndb.sql.executor.spill.files import Partitions
+from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes, short_key
+from txndb.sql.executor.spill.stores import RowStore
 
 CELL_VALUES_MAX: Final = 16_384
 """The most values that are sorted and aggregated without a pause."""

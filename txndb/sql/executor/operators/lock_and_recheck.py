@@ -8,7 +8,7 @@ from typing import Any
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, rebatched
 from txndb.sql.executor.read_committed import KeysOf, StatementView
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.spool import Spool
 
 
 class LockAndRecheck(Operator):

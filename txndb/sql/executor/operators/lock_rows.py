@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.inheritance import is_append_rel
+from txndb.sql.binder.query.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -24,14 +24,14 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
-from txndb.sql.executor.sizes import value_bytes
-from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.spill.sizes import value_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import table_codec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.logical import LockTarget
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Claim, Lock, Txn
-from txndb.txn.scanning import LockingReader
+from txndb.txn.reads.scanning import LockingReader
 
 AT_ONCE: Final = 64
 """The most rows that one request tries to lock."""

@@ -9,7 +9,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import PointScan
 from txndb.sql.executor.read_committed import StatementView
-from txndb.sql.executor.scan_spec import Program
+from txndb.sql.executor.scans.scan_spec import Program
 
 
 class LockedPoint(Operator):

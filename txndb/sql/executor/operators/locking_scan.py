@@ -31,7 +31,7 @@ from txndb.sql.executor.table import IndexCodec, table_codec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
-from txndb.txn.multispan import one_by_one
+from txndb.txn.reads.multispan import one_by_one
 
 ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
 """A function that returns the existence keys of stored rows."""

@@ -24,7 +24,7 @@ from txndb.sql.executor.operators.scan import (
     SpanScan,
     filter_tagged,
 )
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.txn.api import Span
 
 Found = list[Sequence[Row] | None]

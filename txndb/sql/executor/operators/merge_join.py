@@ -10,7 +10,7 @@ from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.operators.join import Join
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.stores import RowStore
 
 
 class MergeJoin(Join):

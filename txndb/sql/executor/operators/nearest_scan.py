@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.encoding.rows import join_pages, join_rows
-from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.nearest import NearestRows
+from txndb.sql.executor.indexes.nearest import NearestRows
+from txndb.sql.executor.indexes.vector_index import VectorCodec, code_distances, code_lengths, quantize
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, PageDecoder, Values, pushed_down, scan_spans
-from txndb.sql.executor.scan_spec import Program
-from txndb.sql.executor.vector_index import VectorCodec, code_distances, code_lengths, quantize
+from txndb.sql.executor.scans.bounds import BoundsCode
+from txndb.sql.executor.scans.scan_spec import Program
 from txndb.sql.types.embeddings import distance, load
 from txndb.txn.api import ScanOptions, Span
 

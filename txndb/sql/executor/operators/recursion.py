@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.stores import RowStore, ValueSet, pieces_of
+from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.stores import RowStore, ValueSet, pieces_of
 
 
 class Recursive(Operator):

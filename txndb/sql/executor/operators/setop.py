@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.partitioned import (
     Entries,
@@ -18,8 +17,9 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
-from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.files import MemoryAccount, Ref
+from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
+from txndb.sql.executor.spill.stores import RowStore
 
 LEVELS_MAX: Final = 6
 """Keys that still share a partition after this many divisions have equal hashes."""

@@ -19,7 +19,6 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
-from txndb.sql.executor.accumulate import builds_value
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
@@ -30,11 +29,12 @@ from txndb.sql.executor.codegen import (
     row_tuple,
 )
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checked, frames
-from txndb.sql.executor.sizes import in_batches, rows_bytes
-from txndb.sql.executor.stores import RowStore, pieces_of
+from txndb.sql.executor.scans.accumulate import builds_value
+from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.sizes import in_batches, rows_bytes
+from txndb.sql.executor.spill.stores import RowStore, pieces_of
 from txndb.sql.large_values import check_room
 from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.system_columns import ChildCtid, Ctid
+from txndb.sql.binder.query.system_columns import ChildCtid, Ctid
 from txndb.sql.optimizer.conditions import equality
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import (

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from txndb.sql.binder.row_subqueries import without_equality_key
+from txndb.sql.binder.scalar.row_subqueries import without_equality_key
 from txndb.sql.optimizer.conditions import equality, is_hashable_pair, may_fail
 from txndb.sql.optimizer.decorrelate import Correlation
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of

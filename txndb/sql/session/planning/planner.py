@@ -13,7 +13,7 @@ from functools import partial
 from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import PARAMETERS_MAX
-from txndb.sql.binder.coerce import LiteralNeededError
+from txndb.sql.binder.scalar.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError

@@ -22,7 +22,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql import types
-from txndb.sql.binder.variables import Variables
+from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.executor.executable import Executable
 from txndb.sql.large_values import (
     LONG_INPUT_LENGTH,

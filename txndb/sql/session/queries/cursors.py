@@ -28,9 +28,9 @@ import msgspec
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.memory import LastingAccount, PinnedRows
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.spill.files import LastingAccount, PinnedRows
+from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block

@@ -1,0 +1,1 @@
+"""Stores the syntax trees of views, defaults and other definitions in the catalog, and restores them."""

@@ -1,0 +1,1 @@
+"""Binds SELECT and its clauses."""

@@ -1,0 +1,1 @@
+"""Binds scalar expressions: names, operators, calls, casts and the subqueries within them."""

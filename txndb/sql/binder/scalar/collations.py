@@ -1,0 +1,204 @@
+"""Finds collations by name, and gives expressions the collations under which they are compared.
+
+Invariant: the arguments of a comparison all have the collation that it uses. So an index, a sort or a join can tell
+from the types alone whether it has the same order.
+
+A jsonb value gets the database's collation only where it is ordered. Its index keys stay in the order of code points,
+which serves equality under every default collation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.binder.scalar.coerce import retype, type_display
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.definitions import node
+from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import (
+    Aggregate,
+    Call,
+    Case,
+    Coalesce,
+    Col,
+    Expr,
+    Let,
+    MakeArray,
+    MinMax,
+    Subscript,
+    WindowCall,
+)
+from txndb.sql.types.collations import (
+    CODE_POINT_COLLATIONS,
+    DEFAULT,
+    INDETERMINATE,
+    Collation,
+    built_in,
+    derived,
+)
+from txndb.sql.types.core import NAME, UNKNOWN, SqlType
+
+_COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
+_SEARCHES: Final = frozenset(
+    """~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ position strpos replace split_part starts_with string_to_array regexp_count
+    regexp_instr regexp_like regexp_match regexp_replace regexp_split_to_array regexp_substr
+    regexp_matches regexp_split_to_table string_to_table""".split()  # noqa: SIM905
+)
+
+
+def user_collation(st: BindContext, name: ast.Name) -> CollationDesc | None:
+    found = st.catalog.by_id(name.oid) if name.oid else None
+    if isinstance(found, CollationDesc):
+        return found
+    schemas = st.catalog.schemas_named(st.info.database_id, st.schemas_of(name.parts, name.pos))
+    return next(
+        filter(None, (st.catalog.collation(st.info.database_id, name.name, one.id) for one in schemas)), None
+    )
+
+
+def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collation:
+    """Return the named collation, or raise 42704."""
+    if name.schema in (None, "pg_catalog") and not name.oid:
+        if name.name == DEFAULT.name:
+            return st.collation or DEFAULT
+        if (found := built_in(name.name)) is not None:
+            return found
+    if (own := user_collation(st, name)) is None:
+        raise sql_error(
+            SqlState.UNDEFINED_OBJECT,
+            f'collation "{name}" for encoding "UTF8" does not exist',
+            position=position,
+        )
+    if resolver := st.resolving(name):
+        resolver.relations[name.pos] = node("relation", own.id, False)
+    return own.collation
+
+
+def bind_collate(st: BindContext, value: Expr, clause: ast.Collate) -> Expr:
+    """Apply a COLLATE clause."""
+    collation = replace(find_collation(st, clause.collation, clause.pos), explicit=True)
+    if value.type.oid == UNKNOWN.oid:  # it stays untyped
+        return replace(value, type=value.type.with_collation(collation))
+    if not value.type.is_collatable:
+        message = f"collations are not supported by type {type_display(value.type)}"
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=clause.pos)
+    return retype(value, value.type.with_collation(collation))
+
+
+def _collations_in(exprs: Sequence[Expr]) -> Iterator[Collation]:
+    for expr in exprs:
+        if expr.type.collation is not None:
+            yield expr.type.collation
+
+
+def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
+    """Set the collation of an expression that computes a string, such as `a || b`.
+
+    It inherits the collation of its operands, or the database's collation if they have none.
+    """
+    if expr.type.collation is not None or not isinstance(expr, _COMPUTED) or not expr.type.is_collatable:
+        return expr
+    parts = expr.args if isinstance(expr, Aggregate | WindowCall) else expr.children()
+    found = derived(_collations_in(parts)) or _default_for(st, (expr, *parts))
+    return expr if found is None else replace(expr, type=expr.type.with_collation(found))
+
+
+def input_collation(st: BindContext, args: Sequence[Expr]) -> Collation | None:
+    """Return the collation that a call takes from its arguments, or None if none of them is collatable."""
+    texts = [arg for arg in args if arg.type.is_collatable]
+    if not texts:
+        return None
+    return derived(_collations_in(texts)) or _default_for(st, texts) or DEFAULT
+
+
+def under_collation(type_: SqlType, collation: Collation | None) -> SqlType:
+    """Return `type_` with the given collation, or unchanged if that is None or the type is not collatable."""
+    if collation is None or not type_.is_collatable:
+        return type_
+    return type_.with_collation(None if collation == DEFAULT else collation)
+
+
+def without_collate_clause(expr: Expr) -> Expr:
+    """Return the operand of an expression's outermost COLLATE clause, or the expression if it has none."""
+    is_explicit = expr.type.collation is not None and expr.type.collation.explicit
+    if is_explicit and isinstance(expr, Call) and expr.cast:
+        operand = expr.args[0]
+        if operand.type.with_collation(None) == expr.type.with_collation(None):
+            return operand
+    return expr
+
+
+def sorted_value(key: Expr) -> Expr:
+    """Strip the cast that attaches a collation to a jsonb sort key, so that it can be matched with the select list.
+
+    Any other key is returned unchanged.
+    """
+    if isinstance(key, Call) and key.cast and key.type.collation and not key.type.is_collatable:
+        return key.args[0]
+    return key
+
+
+def recorded_collation(catalog: Catalog, column: ColumnDesc) -> int:
+    """Return the oid of the collation that is recorded for a column or its domain for display only, or 0 if none is.
+
+    A declared collation that does not change the sort order is recorded in this way, and is not part of the column's
+    type.
+    """
+    domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
+    return int(recorded(column).get("attcollation") or domain.get("typcollation") or 0)
+
+
+def declared_collation(st: BindContext, expr: Expr) -> Collation | None:
+    """Return the collation that COLLATION FOR reports. A column's collation that does not affect ordering is not part
+    of its type, so it is read from the catalog.
+    """
+    if expr.type.collation is not None or not expr.type.is_collatable:
+        return expr.type.collation
+    if not isinstance(expr, Col):
+        return derived(declared_collation(st, part) for part in expr.children())
+    table_id, number = st.table_columns.get(expr.id, (0, 0))
+    table = st.catalog.by_id(table_id)
+    oid = isinstance(table, TableDesc) and recorded_collation(st.catalog, table.column_at(number - 1))
+    return next((Collation(name) for name, known in CODE_POINT_COLLATIONS.items() if known == oid), None)
+
+
+def _default_for(st: BindContext, exprs: Sequence[Expr]) -> Collation | None:
+    """Return the collation for values that have none: the database's, or "C" if one of them has the type `name`."""
+    return Collation("C") if st.collation and any(one.type.oid == NAME.oid for one in exprs) else st.collation
+
+
+def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -> list[Expr]:
+    """Give all operands of a comparison the collation that it uses. Raise 42P22 if their collations conflict.
+
+    An equality test can pass `for_order=False` to leave out the database's default collation, which never affects
+    equality.
+    """
+    found = derived(_collations_in(args)) or (_default_for(st, args) if for_order else None)
+    if found == INDETERMINATE:
+        hint = "Use the COLLATE clause to set the collation explicitly."
+        raise sql_error(
+            SqlState.INDETERMINATE_COLLATION,
+            "could not determine which collation to use for string comparison",
+            hint=hint,
+        )
+    return [
+        retype(arg, arg.type.with_collation(found))
+        if found is not None and arg.type.sorts_by_collation and arg.type.ordering != found.ordering
+        else arg
+        for arg in args
+    ]
+
+
+def check_search(name: str, args: Sequence[Expr]) -> None:
+    """Reject a substring search under a nondeterministic collation, for which different bytes may be equal."""
+    if name in _SEARCHES and not (derived(_collations_in(args)) or DEFAULT).deterministic:
+        raise FeatureNotSupportedError(
+            "nondeterministic collations are not supported for pattern matching or substring searches"
+        )

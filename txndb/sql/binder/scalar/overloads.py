@@ -1,0 +1,205 @@
+"""Overload resolution for user-defined functions, and the concrete types of their polymorphic parameters.
+
+Each function of that name becomes a candidate with one declared type per written argument: defaults are left out,
+VARIADIC is repeated, and named arguments are in the call's order. Among candidates with the same types, the one earlier
+in the search path wins. `functions.resolve` chooses among the rest, as it does for built-in functions.
+
+Reference: PostgreSQL 15 documentation, 10.3 "Functions".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple, cast
+
+from txndb.errors import ignoring_expected_errors
+from txndb.sql import functions as builtin
+from txndb.sql.binder.scalar.functions import SET_RETURNING, argument_names, set_returning
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.descriptors import FunctionDesc
+from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
+from txndb.sql.functions import resolve
+from txndb.sql.functions.lookup import not_unique
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS, NEWER_NAMES
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Const
+from txndb.sql.types.core import (
+    ANY,
+    ANYARRAY,
+    ANYCOMPATIBLE,
+    ANYCOMPATIBLEARRAY,
+    ANYELEMENT,
+    ANYENUM,
+    ANYNONARRAY,
+    SqlType,
+    type_by_oid,
+)
+
+_FAMILIES: Final = (
+    (ANYARRAY.oid, ANYELEMENT.oid, ANYNONARRAY.oid, ANYENUM.oid),
+    (ANYCOMPATIBLE.oid, ANYCOMPATIBLEARRAY.oid),
+)
+"""The two families of polymorphic types, anyelement and anycompatible. Each resolves to one element type."""
+_ELEMENTS: Final = {ANYARRAY.oid: ANYELEMENT.oid, ANYCOMPATIBLEARRAY.oid: ANYCOMPATIBLE.oid}
+
+
+class Overload(NamedTuple):
+    """A candidate function as one call would use it. `function` is None for the built-in one."""
+
+    function: FunctionDesc | None
+    args: tuple[int, ...]
+    places: tuple[int, ...] = ()
+    """For each argument of the call, the index of the declared parameter that receives it."""
+    spread: bool = False
+    """Whether the last arguments are the elements of a VARIADIC array."""
+    rank: float = -1
+
+
+def _schema_ids(st: BindContext, parts: Sequence[str], path: Sequence[str]) -> list[int]:
+    """Return the ids of the schemas in the search path `path` that may hold the function named `parts`.
+
+    The temporary schema is left out unless the name is schema-qualified.
+    """
+    path = [name for name in path if len(parts) > 1 or name != st.info.temporary]
+    return [schema.id for schema in st.catalog.schemas_named(st.info.database_id, path)]
+
+
+def visible_functions(
+    st: BindContext, parts: Sequence[str], position: int = 1
+) -> list[tuple[int, FunctionDesc]]:
+    """Return the functions that a name may refer to, each with its schema's rank in the search path."""
+    ids = _schema_ids(st, parts, st.schemas_of(parts, position))
+    here = st.info.database_id
+    name = parts[-1]
+    return [(ids.index(one), f) for one in dict.fromkeys(ids) for f in st.catalog.overloads(here, name, one)]
+
+
+def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:
+    """Return the user-defined functions that a call may refer to, each with its schema's rank in the search path.
+
+    A call from a stored definition, such as a view, already has its function's id, so it has at most one candidate.
+    """
+    if not call.oid:
+        return visible_functions(st, call.name, call.pos)
+    return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
+
+
+def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: list[str]) -> Overload | None:
+    declared = function.arguments
+    takes = [at for at, a in enumerate(declared) if function.procedure or a.mode in "ibv"]
+    count = len(call.args) - len(names)
+    if takes and declared[takes[-1]].mode == "v" and not call.variadic and len(call.args) >= len(takes):
+        if names:
+            return None
+        array = declared[takes[-1]].type_oid
+        more = count - len(takes) + 1
+        element = _ELEMENTS.get(array) or type_by_oid(array).element
+        oids = [declared[at].type_oid for at in takes[:-1]] + [element] * more
+        return Overload(function, tuple(oids), (*takes[:-1], *takes[-1:] * more), True, rank)
+    left = {declared[at].name: at for at in takes[count:]}
+    if count > len(takes) or not left.keys() >= set(names):
+        return None
+    places = (*takes[:count], *(left[name] for name in names))
+    if any(declared[at].default is None for at in takes if at not in places):
+        return None
+    return Overload(function, tuple(declared[at].type_oid for at in places), places, False, rank)
+
+
+def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
+    """Return the argument types that the built-in function of this name would take, if there is one."""
+    name = call.name[-1]
+    found = st.virtual.find_function(name, len(actual))
+    if found is not None:
+        return found.args
+    for row in FUNCTIONS.get(name, ()):
+        if row.variadic == ANY and len(row.args) <= len(actual):  # it accepts any type, but never exactly
+            return row.args + (ANY.oid,) * (len(actual) - len(row.args))
+    with ignoring_expected_errors():
+        if name in SET_RETURNING:
+            return tuple(
+                arg.type.oid for arg in set_returning(st, name, [Const(t, None) for t in actual], 0)[0]
+            )
+        resolve = builtin.resolve_aggregate if builtin.is_aggregate(name) else builtin.resolve_function
+        return tuple(type_.oid for type_ in resolve(name, actual).arg_types)
+    return None
+
+
+def _built_in_rank(st: BindContext, call: ast.FunctionCall) -> float:
+    """Return the search path rank of the built-in function that a call names. The lowest rank wins.
+
+    A pg_catalog function comes before every schema. An extension's function comes just after the schemas that precede
+    the extension in the search path.
+    """
+    if len(call.name) == 1 and call.name[0] not in EXTENSION_NAMES:
+        return -1
+    hiding = schemas_before(st.naming, FUNCTION_EXTENSIONS[call.name[-1]], st.schemas_of(call.name, call.pos))
+    return len(_schema_ids(st, call.name, hiding)) - 0.5
+
+
+def choose_overload(
+    st: BindContext, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
+) -> Overload | None:
+    """Choose the function for a call. Return None if none fits, and raise 42725 if several do. `domains` holds the
+    domain id of each argument, where it is known."""
+    names = argument_names(call)
+    visible = callable_functions(st, call)
+    candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
+    prefers_own = call.name[-1] in NEWER_NAMES or _is_not_installed(st, call.name[-1])
+    if prefers_own and (found := _best(call, candidates, actual, domains)):
+        return found
+    may_be_built_in = len(call.name) == 1 or (
+        call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)
+    )
+    if may_be_built_in and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
+        candidates.append(Overload(None, own, rank=_built_in_rank(st, call)))
+    return _best(call, candidates, actual, domains)
+
+
+def _is_not_installed(st: BindContext, name: str) -> bool:
+    """Return whether a built-in function name belongs only to an extension that is not installed in this database."""
+    return name in EXTENSION_NAMES and not st.catalog.extension(
+        st.info.database_id, FUNCTION_EXTENSIONS[name]
+    )
+
+
+def _best(
+    call: ast.FunctionCall, candidates: list[Overload], actual: list[SqlType], domains: Sequence[int]
+) -> Overload | None:
+    def precedence(one: Overload) -> tuple[int, float, bool]:
+        declared = [one.function.arguments[at].domain_id for at in one.places] if one.function else domains
+        return sum(a != b for a, b in zip(declared, domains, strict=True)), one.rank, one.spread
+
+    candidates.sort(key=precedence)
+    first = {one.args: one for one in reversed(candidates)}
+    oids = tuple(type_.oid for type_ in actual)
+    try:
+        found = first.get(oids) or resolve.choose(list(first.values()), oids)
+    except resolve.AmbiguousError:
+        raise not_unique(".".join(call.name), actual) from None
+    if (
+        found
+        and sum(one.args == found.args and precedence(one) == precedence(found) for one in candidates) > 1
+    ):
+        raise not_unique(".".join(call.name), actual)
+    return found
+
+
+def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callable[[int], SqlType]:
+    """Return a function that resolves a declared type oid, which may be polymorphic, to its type in one call.
+
+    For example, if an `anyelement` parameter receives an int4, `anyarray` resolves to int4[].
+    """
+    elements: dict[int, SqlType | None] = {}
+    for family in _FAMILIES:
+        own = tuple(oid if oid in family else 0 for oid in declared)
+        elements |= dict.fromkeys(family, resolve.bind_polymorphic(own, actual))
+    return lambda oid: resolve.concrete(oid, elements.get(oid))
+
+
+def is_determined(oid: int, inputs: Iterable[int]) -> bool:
+    """Return whether parameters of the types `inputs` suffice to resolve the result type `oid`.
+
+    A polymorphic result needs a polymorphic parameter of the same family, anyelement or anycompatible.
+    """
+    given = set(inputs)
+    return all(oid not in family or not given.isdisjoint(family) for family in _FAMILIES)

@@ -1,0 +1,276 @@
+"""Finds and locks the child rows that refer to given keys of a foreign key's parent table.
+
+The search goes through an index that begins with the foreign key's columns, or else through the whole table. The
+searched span stays locked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Final, cast
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import LockTimeoutError
+from txndb.primitives.datum import Datum
+from txndb.sql import types
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.inheritance import children_of, reshaper
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import Codegen, Row
+from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, reference_of
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.operators.base import Rows, rebatched
+from txndb.sql.executor.scans.scan_spec import make_program
+from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls
+from txndb.sql.executor.transactions import full_txn
+from txndb.sql.executor.writes.writer import in_turns, txn_of
+from txndb.sql.plan.expr import Col, InList, Param
+from txndb.sql.types.context import SEQUENTIAL, EvalContext
+from txndb.sql.types.core import BOOL
+from txndb.sql.types.ordering import key_form
+from txndb.txn.api import Lock, ScanOptions, Txn
+
+KEYS_AT_ONCE = 2048
+FILTERED_KEYS_MAX: Final = 1024
+PROBED_PREFIXES_MIN: Final = 16
+SEARCH_WORK: Final = 64
+"""The cost of one search for children, counted in rows of an ordinary operator."""
+Filter = Callable[[Sequence[Datum], EvalContext], bytes]
+Read = Callable[[], Awaitable[list[bytes | None]]]
+
+
+class ChildSearch:
+    """The search for the children of one foreign key, in its table or in all partitions of that table."""
+
+    def __init__(self, catalog: Catalog, reference: Reference) -> None:
+        root = reference.child.table
+        self.tables = {
+            table.id: TableSearch(reference_of(catalog, table, desc), root)
+            for table, desc in _stored_copies(catalog, root, reference.desc)
+        }
+        """The search in each table that stores rows, by its id."""
+        self.descriptors = [root, *(table.codec.table for table in self.tables.values())]
+
+    async def find(
+        self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool = False
+    ) -> AsyncIterator[tuple[TableSearch, Rows]]:
+        """Yield the children of these keys with their table. With `needs_one`, the caller stops at the first."""
+        for table in self.tables.values():
+            async for rows in table.find(removed, x, lock, needs_one=needs_one):
+                yield table, rows
+
+    def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:
+        """Yield the children of these keys for an action, in the column layout of the foreign key's table."""
+        return rebatched(table.to_root(rows) async for table, rows in self.find(removed, x, Lock.EXCLUSIVE))
+
+
+def _stored_copies(
+    catalog: Catalog, table: TableDesc, desc: ForeignKeyDesc
+) -> Iterator[tuple[TableDesc, ForeignKeyDesc]]:
+    """Yield a table with its foreign key or, if it is partitioned, each leaf partition with its copy of the key."""
+    if not table.strategy:
+        yield table, desc
+        return
+    for partition in children_of(catalog, table):
+        copy = next(key for key in partition.foreign_keys if key.parent_id == desc.id)
+        yield from _stored_copies(catalog, partition, copy)
+
+
+class TableSearch:
+    """The search for children in one table that stores rows."""
+
+    def __init__(self, reference: Reference, root: TableDesc) -> None:
+        self._reference = reference
+        self.codec = reference.child
+        self._reshape = reshaper(self.codec.table, root) if root.strategy else None
+        self._parent_column = dict(zip(reference.columns, reference.parent_columns, strict=True))
+        ours = [_equality(self.codec, p) for p in reference.columns]
+        theirs = [_equality(reference.parent, p) for p in reference.parent_columns]
+        self._same_equality = ours == theirs
+        """Whether the child's columns have the same notion of equality as the parent's."""
+        self._can_filter = reference.is_alike and not ours[0] and not theirs[0]
+        findable = all(own == other or not other for own, other in zip(ours, theirs, strict=True))
+        self._index, self._depth = self._best_index() if reference.is_alike and findable else (None, 0)
+        self._filters: dict[int, Filter | None] = {}
+        """Pushed-down filters on the first column of the foreign key, by their number of values."""
+
+    def _best_index(self) -> tuple[IndexCodec | None, int]:
+        """Return the best index for finding rows by foreign key, and how many of its columns the key provides."""
+        best: tuple[IndexCodec | None, int] = (None, 0)
+        for index in (self.codec.primary, *self.codec.secondary):
+            if index.where >= 0 or not index.index.valid:
+                continue
+            depth = 0
+            while depth < len(index.columns) and index.columns[depth] in self._parent_column:
+                depth += 1
+            if depth > best[1]:
+                best = (index, depth)
+        return best
+
+    def to_root(self, rows: Rows) -> Rows:
+        """Convert stored rows to the layout that DML on the foreign key's table reads (`modify.routing`)."""
+        reshape = self._reshape
+        return rows if reshape is None else [(*reshape(row), self.codec.table.id, row) for row in rows]
+
+    def with_parent_keys(self, rows: Rows) -> Iterator[tuple[bytes, Row]]:
+        """Pair each row that refers to a parent with that parent's key."""
+        columns = self._reference.columns
+        if has_nulls(rows, columns):
+            rows = [row for row in rows if None not in [row[p] for p in columns]]
+        return zip(self._reference.keys_of(rows), rows, strict=True)
+
+    def _referring_rows(self, rows: Rows, removed: RemovedKeys) -> Rows:
+        return [row for key, row in self.with_parent_keys(rows) if key in removed]
+
+    def find(
+        self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
+    ) -> AsyncIterator[Rows]:
+        if self._index is None:
+            return self._scan_table(removed, x, lock)
+        return self._scan_index(self._index, removed, x, lock, needs_one=needs_one)
+
+    async def _scan_table(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
+        codec = self.codec
+        x.env.scans[codec.table.id, SEQUENTIAL] += 1
+        async for batch in full_txn(txn_of(x)).scan(
+            codec.primary.start, codec.primary.end, lock=Lock.SHARED, program=self._program(removed, x)
+        ):
+            if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
+                yield await self._locked(rows, x, lock)
+        await x.yield_to_loop(PAUSE_ROWS)  # A filter may have passed over many rows without a pause.
+
+    def _program(self, removed: RemovedKeys, x: ExecContext) -> bytes:
+        """Return a filter program for a full scan of the table, or b"" if none can be made.
+
+        With it, leaseholders return only the rows whose first foreign key column matches one of the removed keys.
+        """
+        position = self._reference.columns[0]
+        type_ = self.codec.types[position]
+        if not self._can_filter or type_ is None or len(removed) > FILTERED_KEYS_MAX:
+            return b""
+        values = list({row[self._parent_column[position]] for row in removed.values()})
+        count = 1 << (len(values) - 1).bit_length()
+        if count not in self._filters:
+            items = tuple(Param(type_, at) for at in range(count))
+            wanted = InList(BOOL, Col(type_, position), items)
+            self._filters[count] = make_program(
+                self.codec, self.codec.primary, {position: position}, (wanted,), Codegen({}, count)
+            )
+        program = self._filters[count]
+        return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
+
+    async def _scan_index(
+        self, index: IndexCodec, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
+    ) -> AsyncIterator[Rows]:
+        txn = full_txn(txn_of(x))
+        x.env.scans[self.codec.table.id, index.id] += len(removed)
+        encode = index.prefixes_encoder(self._depth)
+        columns = [self._parent_column[p] for p in index.columns[: self._depth]]
+        key_values = (index.normalize([row[p] for p in columns]) for row in removed.values())
+        prefixes = list(dict.fromkeys(prefix for values in key_values for prefix in encode(values)))
+        if index.unique and self._depth == len(index.columns):
+            for first in range(0, len(prefixes), KEYS_AT_ONCE):
+                read = partial(txn.get, prefixes[first : first + KEYS_AT_ONCE], lock)
+                if rows := await self._read_children(index, read, removed, txn, lock):
+                    yield rows
+            return
+        all_entries_match = self._same_equality and self._depth == len(self._parent_column)
+        page_size = 1 if needs_one and all_entries_match else KEYS_AT_ONCE
+        if len(prefixes) >= PROBED_PREFIXES_MIN and not txn.no_wound:
+            prefixes = await _prefixes_in_use(txn, prefixes)
+        for prefix in prefixes:
+            pages = _PrefixPages(txn, prefix, page_size)
+            while pages.advance():
+                if rows := await self._read_children(index, pages.read, removed, txn, lock):
+                    yield await self._locked(rows, x, lock)
+                await x.yield_to_loop(SEARCH_WORK + len(rows))
+
+    async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
+        """Lock child rows exclusively if `lock` asks for that, and return them.
+
+        The search took only a shared lock on its span, and a foreign key action must lock rows before it writes them
+        (rule K2).
+        """
+        if lock is Lock.EXCLUSIVE:
+            async for piece in in_turns(len(rows)):
+                await txn_of(x).lock([self.codec.key_of(rows[i]) for i in piece])
+        return rows
+
+    async def _read_children(
+        self, index: IndexCodec, read: Read, removed: RemovedKeys, txn: Txn, lock: Lock
+    ) -> Rows:
+        """Return the rows that refer to the removed keys, among those whose index entries `read` returns."""
+        values = await (read() if index.primary else self._follow_entries(index, read, txn, lock))
+        rows: Rows = []
+        async for piece in in_turns(len(values)):
+            stored = filter(None, values[piece.start : piece.stop])
+            rows += self._referring_rows(list(map(self.codec.decode, stored)), removed)
+        return rows
+
+    async def _follow_entries(
+        self, index: IndexCodec, read: Read, txn: Txn, lock: Lock
+    ) -> list[bytes | None]:
+        """Call `read` to lock and read secondary index entries, then lock and return their rows in primary key order.
+
+        A transaction that holds a row's lock needs the row's index entries in order to commit. To avoid a deadlock at
+        READ COMMITTED, the entries are released while waiting for a row, and are then read again.
+        """
+        while True:
+            mark = txn.lock_mark()
+            entries = list(filter(None, await read()))
+            keys: list[bytes] = []
+            async for piece in in_turns(len(entries)):
+                keys += [self.codec.row_key(index, entries[at]) for at in piece]
+            keys.sort()
+            if not (keys and txn.no_wound):
+                return await txn.get(keys, lock)
+            try:
+                with txn.nowait_scope():
+                    return await txn.get(keys, lock)
+            except LockTimeoutError:
+                await txn.downgrade_locks(mark)
+            await txn.get(keys, lock)
+
+
+def _equality(codec: TableCodec, position: int) -> object:
+    """Return a value that identifies the column's notion of equality, or None if it is plain equality.
+
+    For example, CHAR ignores trailing spaces and CITEXT ignores case. Columns with equal results compare alike.
+    """
+    type_ = cast(types.SqlType, codec.types[position])
+    if type_.is_nondeterministic:
+        return type_.oid, type_.ordering
+    return type_.oid if key_form(type_.with_collation(None)) else None
+
+
+async def _prefixes_in_use(txn: Txn, prefixes: list[bytes]) -> list[bytes]:
+    """Return the prefixes that have an index entry, and lock the spans of the others, with few requests.
+
+    This does not serve READ COMMITTED, which locks one span at a time (see `TableSearch._follow_entries`).
+    """
+    spans = [(prefix, prefix_end(prefix)) for prefix in prefixes]
+    batches = txn.scan_spans(spans, ScanOptions(Lock.SHARED, limit=1))
+    return [prefixes[number] async for numbers, _ in batches for number in numbers]
+
+
+class _PrefixPages:
+    """Locks and reads the index entries that have a prefix, page by page. A page can be read repeatedly."""
+
+    def __init__(self, txn: Txn, prefix: bytes, page_size: int) -> None:
+        self._txn = txn
+        self._page_size = page_size
+        self._start = prefix
+        self._next_start = prefix
+        self._end = prefix_end(prefix)
+
+    def advance(self) -> bool:
+        """Move to the next page, or at first to the first one, and return whether there is any."""
+        self._start = self._next_start
+        return self._start < self._end
+
+    async def read(self) -> list[bytes | None]:
+        batches = self._txn.scan(self._start, self._end, lock=Lock.SHARED, limit=self._page_size)
+        pairs = [pair async for batch in batches for pair in batch]
+        self._next_start = pairs[-1][0] + b"\0" if len(pairs) == self._page_size else self._end
+        return [value for _, value in pairs]

@@ -1,0 +1,387 @@
+"""Compiled foreign keys, and the check that a referencing row (a child) has a referenced row (its parent).
+
+A transaction that adds a child takes a shared lock on the *existence key* of the parent's key
+(`lockitems.existence_key_of`), and then reads the parent without a lock: the parent may change, but it cannot
+disappear. At SERIALIZABLE a missing parent is a read like any other (rule K8), so its key is locked and read again.
+`referential_actions` has the other side, on which a parent is deleted or its key is changed.
+
+Invariants:
+1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
+2. Until a foreign key is committed, its checks lock the parent's key itself. Other transactions do not know the
+   constraint yet, and so may remove the key without locking its existence key (rule D11).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from txndb.encoding.keys import keys_encoder
+from txndb.errors import InternalError, SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.resources.limits import KEY_BYTES_MAX
+from txndb.sql import types
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type, table_fields
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.constraints.referenced_partition import StoredKey, stored_key
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
+from txndb.sql.executor.transactions import PointTxn, full_txn
+from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
+from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
+from txndb.sql.types.core import CITEXT, MONEY
+from txndb.txn.api import Lock, existence_key_of
+from txndb.txn.coordinator import Transaction
+
+REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
+"""A check of this many rows remembers their parents, because the statement probably has further batches."""
+REMEMBERED_KEY_BYTES: Final = 128
+RemovedKeys = dict[bytes, Row]
+"""The referenced keys that a statement deleted or changed, each mapped to the parent row that had it."""
+
+
+class Reference:
+    """A compiled foreign key. `child` is the referencing table and `parent` the referenced one."""
+
+    def __init__(self, catalog: Catalog, child: TableDesc, parent: TableDesc, desc: ForeignKeyDesc) -> None:
+        index = parent.referenced_index(desc.referenced)
+        if index is None:
+            raise InternalError(f"the index that foreign key {desc.name} references does not exist")
+        self.desc = desc
+        self.child = table_codec(catalog, child)
+        self.parent = table_codec(catalog, parent)
+        self.key: IndexCodec = self.parent.index_codec(index.id)
+        partner = dict(zip(desc.referenced, desc.columns, strict=True))
+        self.parent_columns = self.key.referenced_columns
+        self.columns = tuple(partner[p] for p in self.parent_columns)
+        """The child's columns in the order of the key."""
+        self._convert = [
+            _conversion(
+                column_type(child.column_at(ours)).with_typmod(-1),
+                column_type(parent.column_at(theirs)).with_typmod(-1),
+            )
+            for ours, theirs in zip(self.columns, self.parent_columns, strict=True)
+        ]
+        self.is_alike = not any(self._convert)
+        """Whether the child's values need no cast to be compared with the parent's."""
+        pads = [p in self.child.pads or padded for p, padded in zip(self.columns, self.key.pads, strict=True)]
+        self._encode = keys_encoder(
+            self.key.kinds,
+            self.key.descending,
+            self.key.prefix,
+            positions=self.columns if self.is_alike else range(len(self.columns)),
+            padded=pads,
+            forms=self.key.forms,
+            sharding=self.key.sharding,
+        )
+
+    # --- keys
+
+    def keys_of(self, rows: Rows) -> list[bytes]:
+        """Return the parent keys that these child rows refer to. No key column may be NULL."""
+        if self.is_alike:
+            return self._encode(rows)
+        converted = [
+            tuple(
+                row[p] if convert is None else convert(row[p])
+                for p, convert in zip(self.columns, self._convert, strict=True)
+            )
+            for row in rows
+        ]
+        return self._encode(converted)
+
+    def parent_row_for(self, child_row: Row) -> Row:
+        """Return a parent row that has only the key that a child row refers to."""
+        cells: list[Datum] = [None] * self.parent.width
+        for ours, theirs, convert in zip(self.columns, self.parent_columns, self._convert, strict=True):
+            value = child_row[ours].rstrip(" ") if ours in self.child.pads else child_row[ours]
+            cells[theirs] = value if convert is None else convert(value)
+        return tuple(cells)
+
+    def place_of(self, key: bytes, parent_row: Row, catalog: Catalog) -> StoredKey:
+        """Return the table, index and key under which a parent row with the key `key` is stored.
+
+        For a partitioned parent that is in a partition, although the existence key that checks lock belongs to the
+        partitioned table.
+        """
+        table = self.parent.table
+        own = StoredKey(self.parent, self.key, key)
+        if not table.strategy:
+            return own
+        values = {table.column_at(position).name: parent_row[position] for position in self.parent_columns}
+        return stored_key(catalog, table, values) or own
+
+    def removed_keys(self, old: Rows, new: Rows) -> RemovedKeys:
+        """Return the keys of parent rows that were deleted, or that lost their key in an update to `new`."""
+        columns = self.parent_columns
+        if new:
+            old = [before for before, after in zip(old, new, strict=True) if self._changes_key(before, after)]
+        if has_nulls(old, columns):
+            old = [row for row in old if None not in [row[p] for p in columns]]
+        return dict(zip(self.key.referenced_keys(old), old, strict=True))
+
+    def _changes_key(self, old: Row, new: Row) -> bool:
+        """Whether an update changed a parent's key in any way, even from the CITEXT 'bob' to the equal 'Bob'."""
+        assigned = [p for p in self.parent_columns if old[p] is not new[p]]
+        if not assigned:
+            return False
+        if has_nulls((old, new), self.parent_columns):
+            return True
+        old_key, new_key = self.key.referenced_keys([old, new])
+        return old_key != new_key or any(
+            value_text(self.parent, p, old[p], DEFAULT_CONTEXT)
+            != value_text(self.parent, p, new[p], DEFAULT_CONTEXT)
+            for p in assigned
+        )
+
+    def refers(self, row: Row) -> bool:
+        """Return whether a child row refers to a parent; raise 23503 for a partly NULL key under MATCH FULL."""
+        nulls = [row[p] is None for p in self.columns]
+        if True not in nulls:
+            return True
+        if self.desc.match == "f" and False in nulls:
+            raise self._violation("MATCH FULL does not allow mixing of null and nonnull key values.")
+        return False
+
+    def rows_to_check(self, old: Rows, new: Rows) -> Rows:
+        """Return the new child rows that refer to a parent, except those whose previous version in `old` did so too."""
+        columns = self.columns
+        if old:
+            is_full = self.desc.match == "f"
+            new = [
+                after
+                for before, after in zip(old, new, strict=True)
+                if any(before[p] != after[p] or (is_full and after[p] is None) for p in columns)
+            ]
+        return list(filter(self.refers, new)) if has_nulls(new, columns) else new
+
+    def places_of(self, rows_by_key: dict[bytes, Row], catalog: Catalog) -> list[bytes]:
+        """Return the keys under which the parents of these child rows are stored (see `place_of`)."""
+        if not self.parent.table.strategy:
+            return list(rows_by_key)
+        return [self.place_of(key, self.parent_row_for(row), catalog).key for key, row in rows_by_key.items()]
+
+    def unprotected(self, keys: list[bytes], places: list[bytes], txn: PointTxn) -> dict[bytes, bytes]:
+        """Return the parent keys that need a check, with their places.
+
+        A row that the transaction has written or locked needs none, because no other can remove it or lock it FOR
+        UPDATE. That lock is older than the child, so no rollback to a savepoint releases it and keeps the child.
+        """
+        own_writes = txn.buffered(places)
+        unprotected = {}
+        for key, place in zip(keys, places, strict=True):
+            if place in own_writes:
+                is_protected = own_writes[place] is not None
+            else:
+                is_protected = key == place and self.key.primary and txn.has_locked_row(place)
+            if not is_protected:
+                unprotected[key] = place
+        return unprotected
+
+    # --- errors
+
+    def _violation(self, detail: str) -> SqlError:
+        table = self.child.table
+        return sql_error(
+            SqlState.FOREIGN_KEY_VIOLATION,
+            f'insert or update on table "{table.name}" violates foreign key constraint "{self.desc.name}"',
+            detail=detail,
+            **table_fields(table),
+            constraint=self.desc.name,
+        )
+
+    def missing(self, row: Row, env: EvalContext) -> SqlError:
+        """Return the error for a child row whose parent does not exist."""
+        names, values = _named(self.child, self.desc.columns, row, env)
+        return self._violation(
+            f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
+        ).restrict_detail_to(self.child.table, self.desc.columns)
+
+    def still_referenced(self, row: Row, env: EvalContext) -> SqlError:
+        """Return the error for a removed parent row that a child still refers to."""
+        names, values = _named(self.parent, self.desc.referenced, row, env)
+        child = self.child.table.name
+        parent = self.parent.table.name
+        return sql_error(
+            SqlState.FOREIGN_KEY_VIOLATION,
+            f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
+            f'on table "{child}"',
+            detail=f'Key ({names})=({values}) is still referenced from table "{child}".',
+            **table_fields(self.child.table),
+            constraint=self.desc.name,
+        ).restrict_detail_to(self.parent.table, self.desc.referenced)
+
+
+def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
+    """Return whether equal values of the types have one representation, as integers, texts, and INET and CIDR do."""
+    same_kind = child.kind == parent.kind and child.category == parent.category
+    plain = {child.oid, parent.oid}.isdisjoint((MONEY.oid, CITEXT.oid))
+    return child.oid == parent.oid or (
+        same_kind and (child.category == "I" or (plain and child.category in "NS"))
+    )
+
+
+def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Datum], Datum] | None:
+    """Return the cast from the referencing column's type to the referenced column's type, or None if none is needed."""
+    if are_alike(child, parent):
+        return None
+    found = types.find_cast(child, parent, "implicit")
+    return None if found is None else found.fn
+
+
+def _named(codec: TableCodec, positions: Sequence[int], row: Row, env: EvalContext) -> tuple[str, str]:
+    names = ", ".join(codec.table.column_at(p).name for p in positions)
+    return names, ", ".join(value_text(codec, p, row[p], env) for p in positions)
+
+
+def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Reference:
+    """Return a table's foreign key, which is compiled once per catalog version."""
+    found = catalog.derived.get(("reference", desc.id))
+    if not isinstance(found, Reference):
+        parent = catalog.by_id(desc.table_id)
+        assert isinstance(parent, TableDesc)
+        found = catalog.derived["reference", desc.id] = Reference(catalog, child, parent, desc)
+    return found
+
+
+def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
+    """Return the foreign keys that reference a table, in the order in which their checks and actions run."""
+    found: list[Reference] = []
+    for child in catalog.referencing(table.id):
+        keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
+        found += [reference_of(catalog, child, desc) for desc in keys]
+    return sorted(found, key=lambda reference: reference.desc.id)
+
+
+def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[bytes]:
+    """Return the parents that the end of the statement will check for these new rows."""
+    parents: list[bytes] = []
+    if x.env.is_replica or not isinstance(x.txn, Transaction):
+        return parents
+    for desc in table.foreign_keys:
+        is_checked = desc.id not in table.disabled_key_ids and not x.deferred.is_deferred(
+            desc.id, desc.deferral
+        )
+        if is_checked and not x.work.block.is_uncommitted(table, desc):
+            reference = reference_of(x.catalog, table, desc)
+            if not reference.parent.table.strategy:
+                with suppress(SqlError):  # The check itself reports it, in its turn.
+                    keys = reference.keys_of(reference.rows_to_check([], rows))
+                    parents += reference.unprotected(keys, keys, x.txn)
+    return [key for key in parents if len(key) <= KEY_BYTES_MAX]
+
+
+async def _doubtful_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes]:
+    """Try to lock and find the parents in one round, and return those that this has not shown to exist."""
+    deleted = txn.buffered(list(places))
+    keys = [key for key, place in places.items() if key == place and key not in deleted]
+    present = await txn.lock_parents(keys) if keys else ()
+    return {key: place for key, place in places.items() if key not in present}
+
+
+async def _read_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes | None]:
+    """Lock the existence keys of referenced keys shared, and then read the parents without locking them.
+
+    `places` maps each referenced key to the key under which it is stored. The parents can then be updated, but not
+    removed, until the transaction ends.
+    """
+    await txn.get(list(map(existence_key_of, places)), Lock.SHARED)
+    now = txn.unlocked_view()
+    parents = dict(zip(places, await now.get(list(places.values())), strict=True))
+    if now.timestamp is not None:
+        full_txn(txn).follow(now.timestamp)
+    if None in parents.values() and not txn.no_wound:
+        missing_keys = [key for key, value in parents.items() if value is None]
+        values = await _read_missing([places[key] for key in missing_keys], txn)
+        parents.update(zip(missing_keys, values, strict=True))
+    return parents
+
+
+async def _read_unknown_parents(places: dict[bytes, bytes], x: ExecContext) -> dict[bytes, bytes | None]:
+    """Like `_read_parents`, but leave out those that an earlier batch of the statement has found.
+
+    Their existence is locked, so only the transaction's own writes can have removed them.
+    """
+    txn = txn_of(x)
+    known_keys = x.work.locked_parents
+    if known_keys is None or len(known_keys) * REMEMBERED_KEY_BYTES > x.budget.write_buffer_bytes:
+        known_keys = x.work.locked_parents = set()
+    own_writes = txn.buffered(list(places.values()))
+    unknown = {key: place for key, place in places.items() if key not in known_keys or place in own_writes}
+    parents = await _read_parents(unknown, txn) if unknown else {}
+    known_keys.update(
+        key for key, place in unknown.items() if parents[key] is not None and place not in own_writes
+    )
+    return parents
+
+
+async def _read_missing(places: list[bytes], txn: PointTxn) -> list[bytes | None]:
+    """Read missing parents again under a lock. A transaction that catches the error has observed their absence, so
+    that counts as a read (rule K8).
+    """
+    return await txn.get(places, Lock.SHARED)
+
+
+async def check_children(
+    references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, catalog: Catalog | None = None
+) -> None:
+    """Check the foreign keys of new child rows, and raise 23503 for the first row whose parent is missing.
+
+    For an UPDATE, `old` holds the previous rows, and unchanged keys are skipped. DDL that validates a constraint passes
+    its `catalog`. The parent rows themselves are then locked, instead of only their existence keys.
+    """
+    txn = txn_of(x)
+    locks_keys = catalog is not None
+    for reference in references:
+        locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
+    places: dict[bytes, bytes] = {}
+    children: list[dict[bytes, Row]] = []
+    for reference in references:
+        rows = reference.rows_to_check(old, new)
+        rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
+        children.append(rows_by_key)
+        own_places = reference.places_of(rows_by_key, catalog or x.catalog)
+        if locks_keys or len(new) >= REMEMBERED_ROWS_MIN:
+            places.update(zip(rows_by_key, own_places, strict=True))
+        else:
+            places.update(reference.unprotected(list(rows_by_key), own_places, txn))
+    if not places:
+        return
+    if locks_keys:
+        parents = dict(zip(places, await txn.get(list(places.values()), Lock.SHARED), strict=True))
+    elif len(new) >= REMEMBERED_ROWS_MIN or x.work.locked_parents:
+        parents = await _read_unknown_parents(places, x)
+    else:
+        places = await _doubtful_parents(places, txn)
+        parents = await _read_parents(places, txn) if places else {}
+    if None in parents.values():
+        missing_keys = {key for key, value in parents.items() if value is None}
+        raise _first_violation(references, old, new, missing_keys, x.env)
+    if locks_keys and catalog is None:
+        # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
+        # existence key.
+        existence_keys = []
+        for reference, rows_by_key in zip(references, children, strict=True):
+            for key, row in rows_by_key.items():
+                table, index, _ = reference.place_of(key, reference.parent_row_for(row), x.catalog)
+                if not index.primary and (entry := parents[key]) is not None:
+                    existence_keys.append(existence_key_of(table.row_key(index, entry)))
+        await txn.get(existence_keys, Lock.SHARED)
+
+
+def _first_violation(
+    references: Sequence[Reference], old: Rows, new: Rows, missing_keys: set[bytes], env: EvalContext
+) -> SqlError:
+    """Return the error for the first row that refers to one of the missing keys."""
+    return next(
+        reference.missing(row, env)
+        for position, row in enumerate(new)
+        for reference in references
+        if missing_keys.intersection(
+            reference.keys_of(reference.rows_to_check(old[position : position + 1], [row]))
+        )
+    )

@@ -1,0 +1,204 @@
+"""The SQL functions of sequences, and what a session remembers of them.
+
+As in PostgreSQL, a sequence is not transactional and has gaps. Values come from the node's `SequenceCache`. A function
+that has to wait for it does so in place (`sql.bridge`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.bridge import wait
+from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
+from txndb.sql.executor.sequences.cache import Counter, SequenceCache
+from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
+
+
+class SequenceState:
+    """A session's access to sequences, and the values that its currval() and lastval() return."""
+
+    def __init__(self, cache: SequenceCache, info: SessionInfo) -> None:
+        self.cache = cache
+        self._info = info
+        self.current: dict[int, int] = {}
+        self.last: int | None = None
+        """The sequence that was drawn from last."""
+        self._drawn: list[tuple[int, int]] | None = None
+        """The (sequence id, value) pairs that nextval() has returned to a batched statement, or None if not recording.
+
+        If the statement is retried it gets the same values again, so that the retry leaves no gaps.
+        """
+        self._replayed = 0
+
+    def record(self) -> None:
+        """Start recording the sequence values that are drawn, for reuse by a retry. Do nothing if already recording."""
+        if self._drawn is None:
+            self._drawn = []
+            self._replayed = 0
+
+    def rewind(self) -> None:
+        """Make the next calls return the recorded sequence values again, in the same order."""
+        self._replayed = 0
+
+    def stop_recording(self) -> None:
+        self._drawn = None
+
+    def next_rowid(self, floor: int = 0) -> int:
+        """The next hidden row id, which is at least `floor`."""
+        return self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor))
+
+    def next_rowids(self, count: int, floor: int) -> list[int]:
+        """The next `count` hidden row ids."""
+        rowids: list[int] = []
+        while len(rowids) < count:
+            rowids.append(self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor, count)))
+            rowids += self.cache.cached_rowids(count - len(rowids))
+        return rowids
+
+    def nextval(self, sequence: SequenceDesc) -> int:
+        drawn = self._drawn
+        at = self._replayed
+        if drawn is not None and at < len(drawn) and drawn[at][0] == sequence.id:
+            value: int | None = drawn[at][1]
+        else:
+            value = self.cache.cached_value(sequence)
+        if value is None:
+            value = wait(self.cache.next_value(sequence, self._committed(sequence)))
+        if drawn is not None:
+            drawn[at : at + 1], self._replayed = [(sequence.id, value)], at + 1
+        self.current[sequence.id] = value
+        self.last = sequence.id
+        return value
+
+    async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:
+        """Return the last value of each of these sequences that has been used, by id."""
+        counters = await self.cache.read(sequences)
+        return {s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called}
+
+    def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
+        """The sequence as other sessions see it: the running transaction may have altered it."""
+        base = self._info.running.base if self._info.running is not None else None
+        found = base.descriptors.get(sequence.id) if base is not None else None
+        return found if isinstance(found, SequenceDesc) else sequence
+
+    def follow_restart(self, old_id: int, new_id: int) -> None:
+        """Carry currval() over to a sequence's new id, which ALTER SEQUENCE … RESTART assigns."""
+        if old_id in self.current:
+            self.current[new_id] = self.current[old_id]
+
+    def reset(self) -> None:
+        """Forget the session's sequence values, for DISCARD SEQUENCES."""
+        self.current.clear()
+        self.last = None
+
+
+def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:
+    found = by_oid(context, oid)
+    if not isinstance(found, SequenceDesc):
+        name = getattr(found, "name", None)
+        if name is None:
+            raise sql_error(SqlState.UNDEFINED_TABLE, f"could not open relation with OID {oid}")
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name}" is not a sequence')
+    context.must_have(found, any_of)
+    return found
+
+
+def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
+    sequence = _sequence(context, oid, UPDATE + USAGE * (function == "nextval"))
+    info = context.info
+    if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
+        temporary = context.catalog.schema(info.temporary, info.database_id)
+        if temporary is None or temporary.id != sequence.schema_id:
+            raise sql_error(
+                SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a read-only transaction"
+            )
+    if info.running is not None:
+        info.running.forbid_yield()
+        info.running.uses_sequences = True
+    return sequence
+
+
+def _nextval(context: CatalogContext, oid: int) -> int:
+    return _state(context).nextval(_writable(context, oid, "nextval"))
+
+
+def _currval(context: CatalogContext, oid: int) -> int:
+    sequence = _sequence(context, oid)
+    value = _state(context).current.get(sequence.id)
+    if value is None:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'currval of sequence "{sequence.name}" is not yet defined in this session',
+        )
+    return value
+
+
+def _lastval(context: CatalogContext) -> int:
+    state = _state(context)
+    value = None if state.last is None else state.current[state.last]
+    if value is None:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "lastval is not yet defined in this session"
+        )
+    if isinstance(last := context.catalog.by_id(state.last or 0), SequenceDesc):
+        context.must_have(last, SELECT + USAGE)
+    return value
+
+
+def _counter(context: CatalogContext, oid: int) -> Counter:
+    (counter,) = wait(_state(context).cache.read([_sequence(context, oid)]))
+    return counter
+
+
+def _last_value(context: CatalogContext, oid: int) -> int | None:
+    counter = _counter(context, oid)
+    return counter.last_value if counter.is_called else None
+
+
+def _setval(context: CatalogContext, oid: int, value: int) -> int:
+    return _setval_called(context, oid, value, True)
+
+
+def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) -> int:
+    sequence = _writable(context, oid, "setval")
+    if not sequence.lowest <= value <= sequence.max_value:
+        raise _out_of_bounds(sequence, value)
+    state = _state(context)
+    wait(state.cache.set(sequence, (value, called)))
+    if called:
+        state.current[sequence.id] = value
+    return value
+
+
+def _out_of_bounds(sequence: SequenceDesc, value: int) -> SqlError:
+    return sql_error(
+        SqlState.NUMERIC_VALUE_OUT_OF_RANGE,
+        f'setval: value {value} is out of bounds for sequence "{sequence.name}" '
+        f"({sequence.lowest}..{sequence.max_value})",
+    )
+
+
+def _state(context: CatalogContext) -> SequenceState:
+    state = context.sequences
+    assert isinstance(state, SequenceState)
+    return state
+
+
+def sequence_functions() -> Iterator[CatalogFunction]:
+    """Yield nextval, currval, lastval, setval, and the functions that read a counter."""
+    f = partial(CatalogFunction, volatility="v")
+    yield f("nextval", (REGCLASS,), INT8, _nextval)
+    yield f("currval", (REGCLASS,), INT8, _currval)
+    yield f("lastval", (), INT8, _lastval)
+    yield f("setval", (REGCLASS, INT8), INT8, _setval)
+    yield f("setval", (REGCLASS, INT8, BOOL), INT8, _setval_called)
+    yield f("pg_sequence_last_value", (REGCLASS,), INT8, _last_value)
+    yield f("pg_sequence_next", (OID,), INT8, lambda *args: _counter(*args).last_value)
+    yield f("pg_sequence_called", (OID,), BOOL, lambda *args: _counter(*args).is_called)

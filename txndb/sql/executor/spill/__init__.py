@@ -1,0 +1,1 @@
+"""Containers for rows that may not fit in memory."""

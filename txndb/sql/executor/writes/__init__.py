@@ -1,0 +1,1 @@
+"""The one writer of rows and index entries, and what it must also write for published tables."""

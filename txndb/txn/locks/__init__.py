@@ -1,0 +1,1 @@
+"""Acquires, escalates, validates and releases the locks of a transaction at its gateway."""

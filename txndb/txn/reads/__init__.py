@@ -1,0 +1,1 @@
+"""The reads of a transaction, with locks or from a snapshot."""
