@@ -17,8 +17,8 @@ from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
-from txndb.sql.commands import concurrent_index
 from txndb.sql.jobs import claims, records
+from txndb.sql.workers import concurrent_index
 
 ROWS = 60
 BACKUP_BYTES = 4000

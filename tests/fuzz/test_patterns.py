@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.fuzz.growth import is_superlinear
 from tests.support.fuzz.patterns import Use, all_uses, hard_texts
-from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.copy.layout import Layout
 
 EXAMPLE_LOCALS = {
     "layout": Layout(csv=True, delimiter=",", null="", quote='"', escape='"', header=False, encoding=None),

@@ -22,12 +22,12 @@ from txndb.sim.broken.variants import Variant
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
-from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
 from txndb.sql.replication import epochs, sorting
 from txndb.sql.session.advisory import table as advisory
+from txndb.sql.workers import concurrent_index
 from txndb.storage import changes, recent_changes
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.commit import committer, write_set

@@ -19,12 +19,6 @@ from typing import Any, Final
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
 from txndb.sql.bridge import bridged
-from txndb.sql.commands.backup_job import BackupDetails, resume_backup
-from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes
-from txndb.sql.commands.job_runner import LocationDetails, attending, has_jobs, run_claimed
-from txndb.sql.commands.restore_job import RestoreDetails, resume_restore
-from txndb.sql.commands.schedules import start_scheduled_job
-from txndb.sql.commands.subscriptions.worker import Worker
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     ACTIVE_JOBS,
@@ -39,6 +33,12 @@ from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_job_session, open_maintenance_session
+from txndb.sql.workers.backup_job import BackupDetails, resume_backup
+from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes
+from txndb.sql.workers.job_runner import LocationDetails, attending, has_jobs, run_claimed
+from txndb.sql.workers.restore_job import RestoreDetails, resume_restore
+from txndb.sql.workers.scheduled_jobs import start_scheduled_job
+from txndb.sql.workers.subscriptions.worker import Worker
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
 """How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from txndb.releases.versions import Since
-from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.compat import migrate, needs_migration
 from txndb.sql.ddl.context import DdlNotice
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_session
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from txndb.errors import TxndbError
-from txndb.sql.commands.copy.columns import column_parser
+from txndb.sql.copy.columns import column_parser
 from txndb.sql.types import DEFAULT_CONTEXT, text_parser
 from txndb.sql.types.core import type_by_oid
 

@@ -8,7 +8,7 @@ import pytest
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.server.config import parse_settings
 from txndb.server.pg.startup import session_options
-from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.startup import open_maintenance_session, open_session
 

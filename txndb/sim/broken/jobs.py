@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from txndb.primitives.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.backup.archive import BackupWriter
-from txndb.sql.commands.backup_job import BackupPlan
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import JobRecord
+from txndb.sql.workers.backup_job import BackupPlan
 
 _new_writer = BackupWriter.__init__
 

@@ -19,9 +19,7 @@ from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, 
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
 from txndb.sql.backup.targets import TargetName, TargetNames
 from txndb.sql.catalog.activity import CopyProgress
-from txndb.sql.commands.backup_job import BackupDetails, start_backup
 from txndb.sql.commands.jobs import require_jobs, require_writable
-from txndb.sql.commands.restore_job import RestoreDetails, find_covering_backup, start_restore
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
@@ -31,6 +29,8 @@ from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.text.strings import quote_literal
+from txndb.sql.workers.backup_job import BackupDetails, start_backup
+from txndb.sql.workers.restore_job import RestoreDetails, find_covering_backup, start_restore
 
 _COLUMNS: Final = (
     *text_columns("name", "kind", "target"),

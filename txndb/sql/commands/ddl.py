@@ -10,9 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.buckets import bucket_starts
-from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
 from txndb.sql.commands.index_queue import wait_for_other_index_builds
-from txndb.sql.commands.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
@@ -26,10 +24,13 @@ from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.migrations import lock_discarded_rows
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.redaction import for_log
 from txndb.sql.session.session import Session
+from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes
+from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 
 
 async def run_ddl_statement(

@@ -19,11 +19,11 @@ from txndb.errors import SqlError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.store import descriptor_key
-from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.parse import ast
 from txndb.sql.session.block import Block
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 
 ENDLESS_GRACE_US: Final = 365 * 86_400_000_000

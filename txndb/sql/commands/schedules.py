@@ -1,4 +1,4 @@
-"""CREATE, SHOW, PAUSE, RESUME and DROP SCHEDULE, and the start of a schedule's job."""
+"""CREATE, SHOW, PAUSE, RESUME and DROP SCHEDULE."""
 
 from __future__ import annotations
 
@@ -12,10 +12,8 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.commands.backup import backup_details, describe, open_archive
-from txndb.sql.commands.backup_job import BackupDetails, check_same_target, latest_backup
-from txndb.sql.commands.job_runner import new_record, owner_of, store_job
 from txndb.sql.commands.jobs import require_jobs, require_writable, result_columns
-from txndb.sql.jobs.records import JobType, Status, allocate_id, read_job
+from txndb.sql.jobs.records import allocate_id
 from txndb.sql.jobs.schedules import (
     ALWAYS,
     SCHEDULES_MAX,
@@ -23,7 +21,6 @@ from txndb.sql.jobs.schedules import (
     default_full_backup,
     delete_schedule,
     put_schedule,
-    read_schedule,
     read_schedules,
 )
 from txndb.sql.jobs.tables import SCHEDULE_COLUMNS, schedule_row, schedule_rows
@@ -31,10 +28,11 @@ from txndb.sql.parse.ast.jobs import ControlSchedule, CreateSchedule, ShowSchedu
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.sql.workers.backup_job import check_same_target, latest_backup
+from txndb.sql.workers.job_runner import owner_of
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 
@@ -196,31 +194,3 @@ async def control_schedule(
         )
     services.jobs.poll_soon()
     return Result(tag)
-
-
-async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
-    """Create a schedule's backup job if it is due and its previous job has ended.
-
-    The same transaction advances the schedule's next run time, so only one node creates the job (rule J9).
-    """
-
-    async def start(txn: Txn) -> None:
-        schedule = await read_schedule(txn, schedule_id)
-        now_us = services.wall_us()
-        if schedule is None or not schedule.is_due(now_us):
-            return
-        last = await read_job(txn, schedule.last_job_id)
-        if last is not None and not last.is_finished:
-            return
-        record = await new_record(services, JobType.BACKUP, schedule.command, schedule.owner)
-        details = msgspec.msgpack.decode(schedule.details, type=BackupDetails)
-        details.is_incremental = last is not None and last.status is not Status.FAILED
-        record.schedule_id = schedule.id
-        schedule.last_job_id = record.id
-        schedule.next_run_us = schedule.next_run_after(now_us)
-        store_job(txn, record, details)
-        put_schedule(txn, schedule)
-        await txn.commit()
-
-    await run(services.kv, start)
-    services.jobs.poll_soon()

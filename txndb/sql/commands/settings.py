@@ -15,7 +15,6 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
-from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
 from txndb.sql.parse import ast
@@ -23,6 +22,7 @@ from txndb.sql.session import modes
 from txndb.sql.session.api import Result, text_columns
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session

@@ -15,9 +15,9 @@ from txndb.errors import (
 )
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.commands.copy.binary import HEADER, TRAILER, row_writer
-from txndb.sql.commands.copy.layout import Layout, copied_columns, layout_of
-from txndb.sql.commands.copy.writing import header_line, line_writer
+from txndb.sql.copy.binary import HEADER, TRAILER, row_writer
+from txndb.sql.copy.layout import Layout, copied_columns, layout_of
+from txndb.sql.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.writes.writer import in_turns

@@ -23,12 +23,12 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import ViewDesc, column_type
-from txndb.sql.commands.copy.binary import BinaryReader
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
-from txndb.sql.commands.copy.insertion import insert_statement, stored_rows
-from txndb.sql.commands.copy.layout import copied_columns, layout_of
-from txndb.sql.commands.copy.rows import RowBuffer, RowReader
+from txndb.sql.copy.binary import BinaryReader
+from txndb.sql.copy.insertion import insert_statement, stored_rows
+from txndb.sql.copy.layout import copied_columns, layout_of
+from txndb.sql.copy.rows import RowBuffer, RowReader
 from txndb.sql.ddl.lookup import find_table, schema_id_of
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable

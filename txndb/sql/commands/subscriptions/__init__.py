@@ -1,1 +1,1 @@
-"""The statements and the job of subscriptions (docs/architecture/subscriptions.md)."""
+"""CREATE, ALTER and DROP SUBSCRIPTION (docs/architecture/subscriptions.md)."""

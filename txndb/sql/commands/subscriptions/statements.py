@@ -26,15 +26,6 @@ from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.commands.jobs import require_writable
-from txndb.sql.commands.subscriptions.definition import (
-    check_unchanged,
-    connected,
-    other_system,
-    remove,
-    run_ddl_step,
-    set_members,
-    store,
-)
 from txndb.sql.commands.subscriptions.options import (
     OF_CREATE,
     SETTABLE,
@@ -64,6 +55,15 @@ from txndb.sql.subscriptions.state import (
     Secrets,
 )
 from txndb.sql.types.lsn import format_lsn
+from txndb.sql.workers.subscriptions.definition import (
+    check_unchanged,
+    connected,
+    other_system,
+    remove,
+    run_ddl_step,
+    set_members,
+    store,
+)
 
 SUBSCRIPTIONS_MAX: Final = 100
 _DETACH_HINT: Final = "To leave the slot alone, disable the subscription, and then SET (slot_name = NONE)."

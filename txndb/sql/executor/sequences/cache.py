@@ -26,7 +26,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
-from txndb.sql.executor.sequences.functions import compat
+from txndb.sql.executor.sequences import compat
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run

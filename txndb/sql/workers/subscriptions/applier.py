@@ -33,11 +33,6 @@ from txndb.errors import (
 )
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.publications import publications_of
-from txndb.sql.commands.subscriptions.ownership import as_owner, run_deferred_as_owners
-from txndb.sql.commands.subscriptions.tables import find_target, fires_row_triggers, with_partitions
-from txndb.sql.commands.subscriptions.target import Target
-from txndb.sql.commands.subscriptions.truncation import apply_truncate
-from txndb.sql.commands.subscriptions.writing import TableWriter, run_as_statement
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError
@@ -49,6 +44,11 @@ from txndb.sql.subscriptions.state import (
     Member,
     Progress,
 )
+from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners
+from txndb.sql.workers.subscriptions.tables import find_target, fires_row_triggers, with_partitions
+from txndb.sql.workers.subscriptions.target import Target
+from txndb.sql.workers.subscriptions.truncation import apply_truncate
+from txndb.sql.workers.subscriptions.writing import TableWriter, run_as_statement
 
 COMBINED_BYTES_MAX: Final = 1024 * 1024
 PENDING_ROWS_MAX: Final = 1024

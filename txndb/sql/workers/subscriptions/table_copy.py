@@ -22,24 +22,14 @@ from txndb.errors import (
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.commands.concurrent_index import ddl_context
-from txndb.sql.commands.copy.layout import Layout
-from txndb.sql.commands.copy.rows import RowBuffer, RowReader
-from txndb.sql.commands.subscriptions.ownership import as_owner, run_deferred_as_owners
-from txndb.sql.commands.subscriptions.tables import (
-    check_empty,
-    fires_row_triggers,
-    install_new_storage,
-    schema_name_of,
-    with_partitions,
-)
-from txndb.sql.commands.subscriptions.target import Target
-from txndb.sql.commands.subscriptions.writing import TableWriter, run_as_statement
+from txndb.sql.copy.layout import Layout
+from txndb.sql.copy.rows import RowBuffer, RowReader
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.modify_table import WRITTEN_ROWS_MAX
 from txndb.sql.session.block import Block
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import Relation
 from txndb.sql.subscriptions.publisher import Publisher
@@ -50,6 +40,16 @@ from txndb.sql.subscriptions.state import (
     Skips,
 )
 from txndb.sql.types.encodings import UTF8
+from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners
+from txndb.sql.workers.subscriptions.tables import (
+    check_empty,
+    fires_row_triggers,
+    install_new_storage,
+    schema_name_of,
+    with_partitions,
+)
+from txndb.sql.workers.subscriptions.target import Target
+from txndb.sql.workers.subscriptions.writing import TableWriter, run_as_statement
 
 TRANSACTION_ROWS: Final = 4096
 TRANSACTION_BYTES: Final = 1024 * 1024

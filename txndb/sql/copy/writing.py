@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from txndb.primitives.datum import Datum
-from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.copy.layout import Layout
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode
 

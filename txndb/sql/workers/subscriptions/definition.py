@@ -21,9 +21,6 @@ from txndb.errors import (
 )
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
-from txndb.sql.commands.concurrent_index import ddl_context
-from txndb.sql.commands.job_runner import new_record, owner_of
-from txndb.sql.commands.subscriptions.tables import check_empty, find_target
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.records import (
     JobType,
@@ -33,6 +30,7 @@ from txndb.sql.jobs.records import (
     revoke_claim,
 )
 from txndb.sql.session.block import Block
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.publisher import Publisher
@@ -43,6 +41,8 @@ from txndb.sql.subscriptions.state import (
     Report,
     Secrets,
 )
+from txndb.sql.workers.job_runner import new_record, owner_of
+from txndb.sql.workers.subscriptions.tables import check_empty, find_target
 
 T = TypeVar("T")
 

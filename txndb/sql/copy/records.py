@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.copy.layout import Layout
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)

@@ -35,10 +35,6 @@ from txndb.errors import (
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
-from txndb.sql.commands.subscriptions.applier import Applier, is_transient
-from txndb.sql.commands.subscriptions.definition import connected, other_system, run_ddl_step, store
-from txndb.sql.commands.subscriptions.table_copy import TableCopy
-from txndb.sql.commands.subscriptions.tables import schema_name_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
@@ -57,6 +53,10 @@ from txndb.sql.subscriptions.state import (
     Secrets,
 )
 from txndb.sql.types.lsn import format_lsn
+from txndb.sql.workers.subscriptions.applier import Applier, is_transient
+from txndb.sql.workers.subscriptions.definition import connected, other_system, run_ddl_step, store
+from txndb.sql.workers.subscriptions.table_copy import TableCopy
+from txndb.sql.workers.subscriptions.tables import schema_name_of
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

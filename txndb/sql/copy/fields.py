@@ -15,8 +15,8 @@ from typing import Any, Final, Protocol
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.commands.copy.layout import Layout
-from txndb.sql.commands.copy.records import quoted_part
+from txndb.sql.copy.layout import Layout
+from txndb.sql.copy.records import quoted_part
 from txndb.sql.types.encodings import UTF8, Decoder
 
 Field = str | None

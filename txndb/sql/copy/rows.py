@@ -11,10 +11,10 @@ from typing import Final
 from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.commands.copy.columns import column_parser
-from txndb.sql.commands.copy.fields import CsvFields, Field, FieldSplitter, TextFields
-from txndb.sql.commands.copy.layout import Layout
-from txndb.sql.commands.copy.records import CsvSplitter, RecordSplitter, TextSplitter
+from txndb.sql.copy.columns import column_parser
+from txndb.sql.copy.fields import CsvFields, Field, FieldSplitter, TextFields
+from txndb.sql.copy.layout import Layout
+from txndb.sql.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
 

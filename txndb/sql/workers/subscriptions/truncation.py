@@ -14,9 +14,6 @@ from txndb.errors import (
 )
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.replacements import Truncation
-from txndb.sql.commands.concurrent_index import ddl_context
-from txndb.sql.commands.subscriptions.ownership import as_owner, run_deferred_as_owners
-from txndb.sql.commands.subscriptions.tables import install_new_storage, with_partitions
 from txndb.sql.ddl.drop import truncate_table
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -24,7 +21,10 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.session.block import Block
+from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
+from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners
+from txndb.sql.workers.subscriptions.tables import install_new_storage, with_partitions
 
 
 async def apply_truncate(

@@ -27,7 +27,13 @@ from txndb.sql.backup.retention import delete_expired
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
 from txndb.sql.catalog.store import load_catalog
-from txndb.sql.commands.job_runner import (
+from txndb.sql.jobs.claims import Claim
+from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
+from txndb.sql.jobs.schedules import read_schedule
+from txndb.sql.session.block import reading
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.sql.workers.job_runner import (
     LocationDetails,
     has_jobs,
     new_record,
@@ -36,12 +42,6 @@ from txndb.sql.commands.job_runner import (
     store_job,
     submit,
 )
-from txndb.sql.jobs.claims import Claim
-from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
-from txndb.sql.jobs.schedules import read_schedule
-from txndb.sql.session.block import reading
-from txndb.sql.session.services import SqlServices
-from txndb.sql.session.session import Session
 from txndb.txn.api import Txn
 
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."

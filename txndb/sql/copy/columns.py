@@ -17,7 +17,7 @@ import msgspec
 
 from txndb.primitives.datum import Datum
 from txndb.sql import types
-from txndb.sql.commands.copy.fields import Column
+from txndb.sql.copy.fields import Column
 from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR
 from txndb.sql.types.datetime.calendar import EPOCH_ORDINAL
 from txndb.sql.types.numeric.decimals import numeric_precision_scale

@@ -18,9 +18,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import ancestors_of, visible_columns
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
-from txndb.sql.commands.copy.insertion import insert_statement, stored_cells, stored_rows
-from txndb.sql.commands.subscriptions.finder import RowFinder
-from txndb.sql.commands.subscriptions.tables import fires_row_triggers, with_partitions
+from txndb.sql.copy.insertion import insert_statement, stored_cells, stored_rows
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_project
 from txndb.sql.executor.context import ExecContext
@@ -35,6 +33,8 @@ from txndb.sql.subscriptions.pgoutput import UNCHANGED, Cells, Relation
 from txndb.sql.subscriptions.publisher import ColumnName, quote_name
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import text_parser
+from txndb.sql.workers.subscriptions.finder import RowFinder
+from txndb.sql.workers.subscriptions.tables import fires_row_triggers, with_partitions
 
 FIRST_RUN_ROWS: Final = 16
 

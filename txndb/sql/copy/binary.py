@@ -13,7 +13,7 @@ from typing import Final
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
-from txndb.sql.commands.copy.rows import RowBuffer
+from txndb.sql.copy.rows import RowBuffer
 from txndb.sql.executor.codegen import Row
 
 SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"

@@ -23,9 +23,17 @@ from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.commands import compat
-from txndb.sql.commands.concurrent_index import ddl_context
-from txndb.sql.commands.job_runner import (
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.recursion.clones import follow_parents
+from txndb.sql.jobs.claims import Claim
+from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
+from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.ddl_context import ddl_context
+from txndb.sql.session.session import Session
+from txndb.sql.types.representations import NAME_BYTES_MAX
+from txndb.sql.workers import compat
+from txndb.sql.workers.job_runner import (
     LocationDetails,
     has_jobs,
     new_record,
@@ -34,14 +42,6 @@ from txndb.sql.commands.job_runner import (
     store_job,
     submit,
 )
-from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.recursion.clones import follow_parents
-from txndb.sql.jobs.claims import Claim
-from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
-from txndb.sql.parse.ast.backups import BackupStatement
-from txndb.sql.session.block import Block, reading
-from txndb.sql.session.session import Session
-from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.txn.api import Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run

@@ -24,9 +24,6 @@ from txndb.errors import (
 )
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
-from txndb.sql.commands.subscriptions.finder import Matches
-from txndb.sql.commands.subscriptions.ownership import as_owner
-from txndb.sql.commands.subscriptions.target import Target
 from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
@@ -44,6 +41,9 @@ from txndb.sql.subscriptions.pgoutput import UNCHANGED, RowChange
 from txndb.sql.subscriptions.state import (
     Skips,
 )
+from txndb.sql.workers.subscriptions.finder import Matches
+from txndb.sql.workers.subscriptions.ownership import as_owner
+from txndb.sql.workers.subscriptions.target import Target
 
 T = TypeVar("T")
 
