@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import txndb
 from txndb.pgwire import backend, frontend
 from txndb.server.embedded import open_embedded
-from txndb.sql.session.session import Session
+from txndb.sql.session.routing import Router
 
 SCHEMA = """DROP SCHEMA IF EXISTS pipelines CASCADE; CREATE SCHEMA pipelines; SET search_path = pipelines;
     CREATE TABLE parents (k int PRIMARY KEY); INSERT INTO parents SELECT generate_series(0, 27);
@@ -90,7 +90,7 @@ def outcomes(replies):
 
 def test_pipeline_gives_the_same_responses_whether_executed_in_bulk_or_one_statement_at_a_time(monkeypatch):
     as_sets = embedded_transcript()
-    monkeypatch.setattr(Session, "can_run_as_set", lambda self, name: False)
+    monkeypatch.setattr(Router, "_fits_set", lambda self, source, block: False)
     assert as_sets == embedded_transcript()
 
 

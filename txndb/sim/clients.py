@@ -22,6 +22,7 @@ from txndb.sim.machine.host import QueryResult, SimHost, SqlSession
 from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
 from txndb.sim.messages import ExtendedSession
 from txndb.sql.session import pipelines
+from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 from txndb.workloads.api import ConnectionLostError as ConnectionLostError
 from txndb.workloads.api import GaveUpError as GaveUpError
@@ -162,10 +163,12 @@ class SimConnection:
 
         async def as_set() -> list[QueryResult]:
             assert session is not None
-            await session.prepare("", sql)
-            if self._gone or not session.can_run_as_set(""):
+            prepared = await session.prepare("", sql)
+            if self._gone or session.router.route(prepared.source, is_pipelined=True) is not Route.SET:
                 return []
-            return [result async for results in pipelines.run(session, "", parameters) for result in results]
+            return [
+                result async for results in pipelines.run(session, prepared, parameters) for result in results
+            ]
 
         if not self.broken and session is not None and session.status == "T":
             if results := await self._remote(as_set):

@@ -129,16 +129,11 @@ class FakeSession:
     def settings_version(self):
         return tuple(self.parameters.values())
 
-    in_transaction = True  # so nothing takes the fast path
+    def announce_query(self, sql) -> None:
+        """Return no source, so that the statement takes the general route."""
 
-    def can_run_as_set(self, name) -> bool:
-        return False
-
-    def can_run_in_block(self, name) -> bool:
-        return False
-
-    def query_in_block(self, sql) -> None:
-        return None
+    def announce_prepared(self, name) -> None:
+        """Return no source, so that the statement takes the general route."""
 
     def prepare_cached(self, sql, param_oids) -> None:
         return None

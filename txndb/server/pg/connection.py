@@ -75,6 +75,7 @@ from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
@@ -135,10 +136,8 @@ class PgConnection:
         self._fast_path: FastPath | None = None
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
-        self._was_declined = False
-        """Whether the fast path has already declined the first queued message, so that the task need not
-        try it again.
-        """
+        self._route: Route | None = None
+        """The route of the first queued message, if the socket's callback has decided it for the task."""
         self.process_id = 0
         self.secret = 0
 
@@ -163,22 +162,28 @@ class PgConnection:
         """
         if not self._is_idle or self.stream.writing_paused:
             return False
-        self._was_declined = not self._take_fast_path()
-        return not self._was_declined
+        route = self._route_next()
+        self._route = None if route is Route.BATCH else route
+        return route is Route.BATCH
 
-    def _take_fast_path(self) -> bool:
-        """Try to run the next queued statement in a batch with other sessions' autocommit statements.
-
-        Return False if the statement does not qualify, and needs the regular message handlers.
-        """
-        session = self._session
+    def _route_next(self) -> Route:
+        """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted."""
         queue = self.stream.queue
-        assert session is not None and self._fast_path is not None
-        if self._skipping or self._portals or self._close_requested or session.in_transaction:
-            return False
-        if type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
+        assert self._fast_path is not None
+        if self._skipping:
+            return Route.GENERAL
+        first = queue[0]
+        if (
+            type(first) is frontend.Parse
+            and len(queue) > 1
+            and not self._close_requested
+            and self._parse_cached(first)
+        ):
             queue.popleft()
-        return self._fast_path.submit()
+        route = self._fast_path.route()
+        if route is Route.BATCH and (self._portals or self._close_requested or not self._fast_path.submit()):
+            return Route.GENERAL
+        return route
 
     def _finish_fast_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
@@ -412,12 +417,13 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            if not (self._was_declined or self._portals) and self._take_fast_path():
+            route = self._route or self._route_next()
+            self._route = None
+            if route is Route.BATCH:
                 continue
-            self._was_declined = False
-            if not self._skipping and (running := fast_path.start_in_block()) is not None:
-                await self._answer_in_block(running, fast_path)
-            elif not self._skipping and (executions := take_executions(queue, self._statements, session)):
+            if route is Route.IN_BLOCK:
+                await self._answer_in_block(fast_path)
+            elif route is Route.SET and (executions := take_executions(queue, self._statements, session)):
                 await self._answer_executions(executions)
             else:
                 message = queue.popleft()
@@ -444,12 +450,10 @@ class PgConnection:
             if stream.writing_paused:
                 await stream.drain()
 
-    async def _answer_in_block(self, running: Awaitable[Result], fast_path: FastPath) -> None:
-        """Await a statement that the fast path started in a transaction block, and send its result and
-        ReadyForQuery.
-        """
+    async def _answer_in_block(self, fast_path: FastPath) -> None:
+        """Run a statement whose route is IN_BLOCK, and send its result and ReadyForQuery."""
         try:
-            result = await running
+            result = await fast_path.start_in_block()
             await self._send(result, fast_path.describe(result))
         except GoneError:
             raise
@@ -465,12 +469,13 @@ class PgConnection:
         stream = self.stream
         bind, shape, parameters, confirmations = executions
         self._request_pending = True
-        self._portals[""] = (self._statements[bind.statement], bind.result_formats)
+        statement = self._statements[bind.statement]
+        self._portals[""] = (statement, bind.result_formats)
         confirmation = iter(confirmations)
         self._out.append(next(confirmation))
         try:
             async with contextlib.aclosing(
-                pipelines.run(self._session, bind.statement, parameters)
+                pipelines.run(self._session, statement.prepared, parameters)
             ) as batches:
                 async for results in batches:
                     for result in results:

@@ -14,7 +14,7 @@ it. The socket's read callback resumes that task directly.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from txndb.pgwire import backend, frontend
@@ -23,6 +23,8 @@ from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
 from txndb.sql.session.api import Result
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
@@ -31,8 +33,8 @@ log = logging.getLogger(__name__)
 
 
 class FastPath:
-    """Runs a connection's next statement in one step if its plan is cached. When a batched statement completes,
-    `finish` is called with the encoded response or the error.
+    """Finds the route of a connection's next statement, and starts it if that is BATCH or IN_BLOCK. When a batched
+    statement completes, `finish` is called with the encoded response or the error.
     """
 
     def __init__(
@@ -50,64 +52,34 @@ class FastPath:
         self._statements = statements
         self._portals = portals
         self._finish = finish
+        # The other fields describe the statement that `route` has looked at last.
         self._message_count = 0
         """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
         self._shape: Shape | None = None
+        self._unstarted: tuple[Source, Sequence[Datum]] | None = None
+        """The statement and its parameters, until it is started."""
 
-    def submit(self) -> bool:
-        """Submit the next statement for batched execution. Return False if the connection's regular message loop must
-        handle it instead.
-        """
+    def route(self) -> Route:
+        """Return the route of the statement at the head of the queue. Any other message has the general route."""
         first = self._stream.queue[0]
-        session = self._session
         if type(first) is frontend.Bind:
-            params = self._read_bind(first) if session.can_batch(first.statement) else None
-            started = params is not None and session.submit(params, self._on_done)
-        elif type(first) is frontend.Query:
-            self._message_count = 1
-            self._max_rows = 0
-            started = session.can_batch_query(first.sql) and session.submit((), self._on_done)
-        else:
-            return False
-        self._stream.is_held = started
-        return started
+            return self._route_bind(first)
+        if type(first) is not frontend.Query or (source := self._session.announce_query(first.sql)) is None:
+            return Route.GENERAL
+        self._message_count = 1
+        self._max_rows = 0
+        self._unstarted = source, ()
+        return self._session.router.route(source)
 
-    def start_in_block(self) -> Awaitable[Result] | None:
-        """Start the next queued statement on the fast path, if it begins, continues or commits a transaction block.
-
-        Remove its messages from the queue, and return an awaitable for its result. Return None if the regular handlers
-        must process the next message instead.
-        """
-        queue = self._stream.queue
+    def _route_bind(self, bind: frontend.Bind) -> Route:
+        """A Bind can take a shortcut if it is for the unnamed portal, and its Execute is already queued."""
         session = self._session
-        first = queue[0]
-        if type(first) is frontend.Query:
-            running = session.query_in_block(first.sql)
-            if running is not None:
-                queue.popleft()
-                self._message_count = 1
-            return running
-        if type(first) is not frontend.Bind or not session.can_run_in_block(first.statement):
-            return None
-        params = self._read_bind(first)
-        if params is None or self._max_rows:
-            return None
-        for _ in range(self._message_count):
-            queue.popleft()
-        self._portals[""] = self._statements[first.statement], first.result_formats
-        self._confirm_bind()
-        return session.run_in_block(first.statement, params)
-
-    def _read_bind(self, bind: frontend.Bind) -> list[Datum] | None:
-        """Decode the parameters of the Bind at the head of the queue, or return None if it cannot take the fast path.
-
-        It can if it uses the unnamed portal, and its Execute and Sync (optionally after a Describe) are already queued.
-        """
         queue = self._stream.queue
+        source = session.announce_prepared(bind.statement)
         count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
-        if len(queue) < count or bind.portal or type(queue[count - 1]) is not frontend.Sync:
-            return None
+        if source is None or len(queue) < count or bind.portal:
+            return Route.GENERAL
         execute = queue[count - 2]
         statement = self._statements.get(bind.statement)
         if (
@@ -116,14 +88,42 @@ class FastPath:
             or statement is None
             or statement.reads_names
         ):
-            return None
+            return Route.GENERAL
+        route = session.router.route(source, is_pipelined=type(queue[count - 1]) is not frontend.Sync)
+        if route is Route.GENERAL or route is Route.SET:
+            return route
+        if (execute.max_rows and route is Route.IN_BLOCK) or not (
+            decoded := statement.try_bind(bind, session)
+        ):
+            return Route.GENERAL
+        params, self._shape = decoded
         self._message_count = count
         self._max_rows = execute.max_rows
-        decoded = statement.try_bind(bind, self._session)
-        if decoded is None:
-            return None
-        params, self._shape = decoded
-        return params
+        self._unstarted = source, params
+        return route
+
+    def submit(self) -> bool:
+        """Submit the statement whose route is BATCH. Return False if it must take the general route after all."""
+        assert self._unstarted is not None
+        is_started = self._stream.is_held = self._session.submitter.submit(*self._unstarted, self._on_done)
+        self._unstarted = None
+        return is_started
+
+    def start_in_block(self) -> Awaitable[Result]:
+        """Start the statement whose route is IN_BLOCK, and remove its messages from the queue."""
+        assert self._unstarted is not None
+        source, params = self._unstarted
+        self._unstarted = None
+        queue = self._stream.queue
+        first = queue.popleft()
+        if type(first) is not frontend.Bind:
+            return self._session.run(source, params)
+        for _ in range(self._message_count - 1):
+            queue.popleft()
+        statement = self._statements[first.statement]
+        self._portals[""] = statement, first.result_formats
+        self._confirm_bind()
+        return self._session.run_prepared(statement.prepared, params)
 
     def _confirm_bind(self) -> None:
         """Queue BindComplete, and the response to Describe if the client sent one."""

@@ -36,12 +36,10 @@ class Executions(NamedTuple):
 def take_executions(
     queue: deque[ClientMessage], statements: Mapping[str, Statement], session: Session
 ) -> Executions | None:
-    """Remove and return the executions at the head of the queue, if there are several that may run as a set."""
+    """Remove and return the executions at the head of the queue, whose route is SET, if there are several."""
     first = queue[0]
-    if type(first) is not frontend.Bind or (statement := statements.get(first.statement)) is None:
-        return None
-    if statement.reads_names or not session.can_run_as_set(first.statement):
-        return None
+    assert type(first) is frontend.Bind
+    statement = statements[first.statement]
     parameters: list[list[Datum]] = []
     confirmations: list[bytes] = []
     message_count = 0

@@ -20,12 +20,13 @@ from txndb.sql.session.transactions import UNNAMED
 Parameters = Sequence[Sequence[Datum]]
 
 
-async def run(session: Session, name: str, parameters: Parameters) -> AsyncGenerator[list[Result], None]:
+async def run(
+    session: Session, prepared: PreparedStatement, parameters: Parameters
+) -> AsyncGenerator[list[Result], None]:
     """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction.
 
-    `Session.can_run_as_set` must have accepted the statement.
+    The statement's route must be SET.
     """
-    prepared = session.prepared.by_message[name]
     sequences = session.context.sequences
     if session.transactions.current is None:
         session.transactions.open_implicit()
@@ -41,7 +42,7 @@ async def run(session: Session, name: str, parameters: Parameters) -> AsyncGener
             return
         sequences.rewind()
         for params in parameters:
-            yield [await session.run_in_block(name, params)]
+            yield [await session.run_prepared(prepared, params)]
     finally:
         sequences.stop_recording()
 

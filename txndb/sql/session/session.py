@@ -8,6 +8,7 @@ A `Session` is made of these parts:
 | `PreparedStatements`, `OpenQueries` | prepared statements; portals and cursors |
 | `Transactions` | the current transaction, and the state that begins and ends with it |
 | `Guard` | admission control, cancellation and timeouts of the running statement |
+| `Router` | the route of each statement |
 | `Submitter` | running a statement in a batch with those of other sessions |
 | `BackendStatus` | the status that other sessions see, as in pg_stat_activity |
 | `Planner`, `QueryRunner` | planning and running queries and DML; they have no state |
@@ -29,15 +30,13 @@ from typing import Any, Final, Protocol
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
-from txndb.sql.executor.execution_sets import may_run_as_set
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
-from txndb.sql.session.api import ColumnInfo, Notice, Outcome, Result
+from txndb.sql.session.api import ColumnInfo, Notice, Result
 from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.batching.submitter import Submitter
 from txndb.sql.session.block import Block
@@ -56,6 +55,7 @@ from txndb.sql.session.queries.prepared import (
     PreparedStatements,
     declared_domains,
 )
+from txndb.sql.session.routing import Route, Router
 from txndb.sql.session.runner import QueryRunner, inner_source, inner_statement
 from txndb.sql.session.services import SYNTAX_TEXT_MAX
 from txndb.sql.session.settings import MESSAGE_LEVELS
@@ -66,10 +66,6 @@ from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
 
-_STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
-"""The utility statements that take the fast path inside a transaction block."""
-SET_TIMEOUT_MIN_S: Final = 1.0
-"""A set has one statement timeout for all its executions. With a shorter timeout, they run one by one."""
 _ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
@@ -107,7 +103,8 @@ class Session:
         self.runner = QueryRunner(self.planner, self.transactions)
         self.to_client = ToResult(self.guard)
         """The `Destination` that receives the rows of the client's statements and returns them in a `Result`."""
-        self._submitter = Submitter(self.planner, self.transactions, self.guard)
+        self.submitter = Submitter(self.planner, self.transactions, self.guard)
+        self.router = Router(self.planner, self.transactions, self.guard, self.submitter)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
         self.parameters = context.parameters
@@ -206,7 +203,7 @@ class Session:
 
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
-        self._submitter.forget()
+        self.submitter.forget()
         await self.transactions.fail(error)
 
     async def close(self) -> None:
@@ -214,7 +211,7 @@ class Session:
         self.inbox.close()
         self.services.sessions.here.pop(self.backend_status, None)
         try:
-            await self._submitter.close()
+            await self.submitter.close()
             await self.transactions.end()
         finally:
             self.context.locks.close()
@@ -229,106 +226,45 @@ class Session:
         """
         self.backend_status.query = sql
         source = make_source(self.services, sql, lift=not params)
-        if self._submitter.accepts(source) and (result := await self._submitter.run(params)):
+        if self.router.route(source) is Route.BATCH and (result := await self.submitter.run(source, params)):
             return result
-        return await self._run_guarded(self._run(source, params), source)
+        return await self.run(source, params)
 
-    def can_batch(self, prepared_name: str) -> bool:
-        """Whether a prepared statement may run in a batch with other sessions' statements. If so, the caller starts it
-        with `submit`.
+    def announce_query(self, sql: str) -> Source | None:
+        """Show a simple query as the session's statement, and return its source for `Router.route`.
+
+        Return None if only `simple` can handle the text.
         """
-        prepared = self.prepared.by_message.get(prepared_name)
-        if prepared is None:
-            return False
-        self.backend_status.query = prepared.text
-        return self._submitter.accepts(prepared.source)
-
-    def can_batch_query(self, sql: str) -> bool:
-        """Whether a statement of the simple query protocol may run in a batch. If so, `submit` starts it."""
         if len(sql) > NORMALIZED_CHARS:
-            return False
+            return None
         self.backend_status.query = sql
         try:
-            return self._submitter.accepts(make_source(self.services, sql, lift=True))
+            return make_source(self.services, sql, lift=True)
         except TxndbError:
-            return False
+            return None
 
-    def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
-        """Start the statement that `can_batch` or `can_batch_query` has just accepted. `on_done` is called later with
-        its outcome.
-
-        If this returns False, or the outcome is None, the statement was not run. The caller's next request must then be
-        to run it in the ordinary way.
-        """
-        return self._submitter.submit(params, on_done)
-
-    def can_run_as_set(self, prepared_name: str) -> bool:
-        """Whether consecutive executions of a prepared statement may go through `pipelines.run`."""
-        services = self.services
-        block = self.transactions.current
-        prepared = self.prepared.by_message.get(prepared_name)
-        if prepared is None or not self.context.may_batch or services.kv.version_in_use < Since.PREFETCH:
-            return False
-        if (block is not None and block.failed) or 0 < self.context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
-            return False
-        catalog = block.catalog if block is not None and block.started else services.leases.current_catalog()
-        executable = None if catalog is None else self.planner.valid_plan(catalog, prepared.source)
-        return executable is not None and may_run_as_set(executable)
-
-    def can_run_in_block(self, prepared_name: str) -> bool:
-        """Whether a prepared statement qualifies for the fast path `run_in_block`: BEGIN, or inside a transaction block
-        one of `_STEPS_OF_BLOCK` or a statement with a cached plan.
-        """
-        prepared = self.prepared.by_message.get(prepared_name)
-        return prepared is not None and self._is_step_of_block(prepared.source)
-
-    def _is_step_of_block(self, source: Source) -> bool:
-        """Whether a statement begins a transaction block, continues it without planning, or commits it."""
-        block = self.transactions.current
-        if not self.context.may_batch:
-            return False
-        if block is None:
-            return self._parsed_as(source) is ast.Begin and not self.queries.portals
-        if block.failed or not block.explicit:
-            return False
-        return self.services.plans.get(source.text) is not None or self._parsed_as(source) in _STEPS_OF_BLOCK
-
-    def _parsed_as(self, source: Source) -> type[ast.Statement] | None:
-        """Return the class of a statement's syntax tree, if that is known without parsing."""
-        if source.node is not None:
-            return type(source.node)
-        statements = self.services.syntax.get(source.text)
-        return type(statements[0]) if statements is not None and len(statements) == 1 else None
-
-    async def run_in_block(self, prepared_name: str, params: Sequence[Datum]) -> Result:
-        """Do the work of Bind, Execute and Sync in one step, without creating the unnamed portal."""
-        prepared = self.prepared.by_message[prepared_name]
-        queries = self.queries
+    def announce_prepared(self, name: str) -> Source | None:
+        """Do the same for a prepared statement. Return None if it does not exist."""
+        prepared = self.prepared.by_message.get(name)
+        if prepared is None:
+            return None
         self.backend_status.query = prepared.text
-        queries.close_portal("")
+        return prepared.source
+
+    def run(self, source: Source, params: Sequence[Datum]) -> Awaitable[Result]:
+        """Run one statement without a portal."""
+        return self._run_guarded(self._run(source, params), source)
+
+    async def run_prepared(self, prepared: PreparedStatement, params: Sequence[Datum]) -> Result:
+        """Do the work of Bind and Execute in one step, without creating the unnamed portal."""
+        self.queries.close_portal("")
         result = None
         try:
-            result = await self.guard.run(self._run(prepared.source, params), new=prepared.source)
+            result = await self.run(prepared.source, params)
             return result
         finally:
             if self.transactions.current is not None:
-                queries.finished = prepared, result
-
-    def query_in_block(self, sql: str) -> Awaitable[Result] | None:
-        """Start a simple query on the fast path for transaction blocks, and return an awaitable for its result.
-
-        Return None if it does not qualify. The conditions are those of `can_run_in_block`.
-        """
-        if len(sql) > NORMALIZED_CHARS or not (self.transactions.current or sql[:5].upper() == "BEGIN"):
-            return None
-        try:
-            source = make_source(self.services, sql, lift=True)
-        except TxndbError:
-            return None
-        if not self._is_step_of_block(source):
-            return None
-        self.backend_status.query = sql
-        return self.guard.run(self._run(source, ()), new=source)
+                self.queries.finished = prepared, result
 
     def _run_guarded(
         self, work: Coroutine[Any, Any, Result], source: Source, since_s: float = 0.0
@@ -337,9 +273,9 @@ class Session:
 
         A statement that a batch has handed back keeps its start time and its wound-wait priority.
         """
-        if self._submitter.unbatched is None:
+        if self.submitter.unbatched is None:
             return self.guard.run(work, since_s, new=source)
-        return self._submitter.run_alone(work)
+        return self.submitter.run_alone(work)
 
     async def _run(self, source: Source, params: Sequence[Datum]) -> Result:
         """Run one statement in the current transaction, if any."""

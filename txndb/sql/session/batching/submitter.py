@@ -1,5 +1,5 @@
-"""A session's side of statement batching: decides whether a statement may join a batch, submits it, and runs it in its
-own transaction if the batch hands it back.
+"""A session's side of statement batching: submits a statement to a batch, and runs it in its own transaction if the
+batch hands it back.
 """
 
 from __future__ import annotations
@@ -10,14 +10,11 @@ from typing import Any, TypeVar
 
 from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError, drop_tracebacks
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import Since
-from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import Outcome, Result, command_tag
 from txndb.sql.session.batching.queues import BatchQueues, enqueue
 from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.planning.planner import Planner, columns_of
+from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions
 
@@ -35,46 +32,21 @@ class Submitter:
         self._services = self._context.services
         self._queues = self._services.shared(BatchQueues)
         self._statement: BatchedStatement | None = None
-        self._accepted: tuple[Catalog, Executable, Source]
         self._on_done: Callable[[Outcome], None]
         self._ended: asyncio.Future[None] | None = None
         self.unbatched: BatchedStatement | None = None
         """The statement that a batch has handed back unfinished. It is kept here until `run_alone` runs it."""
 
-    def accepts(self, source: Source) -> bool:
-        """Return whether a statement may run in a batch, and if so keep it for `submit`."""
-        context = self._context
-        transactions = self._transactions
-        services = self._services
-        if (
-            transactions.current is not None
-            or not context.may_batch
-            or self.unbatched is not None
-            or transactions.before_commit is not None
-            or context.locks.advisory_lease is not None
-            or (catalog := services.leases.current_catalog()) is None
-        ):
-            return False
-        cached = source.batch_plan
-        if cached is None or cached[0] is not catalog.stamp or cached[1] != context.settings_version:
-            plan = self._planner.valid_plan(catalog, source)
-            if plan is None or not plan.is_by_key or not source.fits(columns_of(plan)):
-                return False
-            cached = source.batch_plan = catalog.stamp, context.settings_version, plan
-        executable = cached[2]
-        if not executable.read_only and (
-            context.reads_only
-            or transactions.queries.cursors
-            or services.kv.version_in_use < Since.WAIT_POLICIES
-        ):
-            return False
-        self._accepted = catalog, executable, source
-        return not self._guard.is_ending
+    def submit(self, source: Source, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
+        """Start a statement that has just been given the route BATCH, and pass its outcome to `on_done` later.
 
-    def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
-        """Start the statement that `accepts` approved, and pass its outcome to `on_done` later. Return False if it
-        turns out that it cannot be batched.
+        If this returns False, or the outcome is None, the statement was not run. The caller's next request must then be
+        to run it on the general route.
         """
+        catalog = self._services.leases.current_catalog()
+        assert catalog is not None and source.batch_plan is not None
+        stamp, _, executable = source.batch_plan
+        assert stamp is catalog.stamp
         scheduler = self._services.scheduler
         flow = self._context.flow
         may_run = scheduler.may_run(flow.tenant)
@@ -82,7 +54,9 @@ class Submitter:
             return False  # the guard refuses it
         self._guard.begin_batched(self._interrupt)
         self._on_done = on_done
-        statement = self._statement = BatchedStatement(self._context, *self._accepted, params, self._on_end)
+        statement = self._statement = BatchedStatement(
+            self._context, catalog, executable, source, params, self._on_end
+        )
         if not may_run:
             scheduler.enqueue(flow, self._start_in_turn)
             return True
@@ -180,12 +154,10 @@ class Submitter:
         self._transactions.inherited_age = None
         self._context.sequences.stop_recording()
 
-    async def run(self, params: Sequence[Datum]) -> Result | None:
-        """Run the statement that `accepts` approved in a batch. Return None if it must run in its own transaction
-        instead.
-        """
+    async def run(self, source: Source, params: Sequence[Datum]) -> Result | None:
+        """Submit a statement and await its result. Return None if it must run in its own transaction instead."""
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        if not self.submit(params, lambda outcome: None if done.done() else done.set_result(outcome)):
+        if not self.submit(source, params, lambda outcome: None if done.done() else done.set_result(outcome)):
             return None
         try:
             outcome = await done
