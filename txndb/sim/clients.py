@@ -164,6 +164,7 @@ class SimConnection:
         async def as_set() -> list[QueryResult]:
             assert session is not None
             prepared = await session.prepare("", sql)
+            session.announce_prepared("")
             if self._gone or session.router.route(prepared.source, is_pipelined=True) is not Route.SET:
                 return []
             return [

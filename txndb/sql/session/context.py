@@ -220,7 +220,6 @@ class SessionContext:
         self.info.running = None
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
-        self.sequences.record()
         view = cast(ReadView, statement)  # A plan by key has no operator that scans.
         exec_context = self._reused_context.reuse(view, tracking, statement, NOTHING_DEFERRED)
         exec_context.work.block = statement

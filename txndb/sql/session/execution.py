@@ -1,4 +1,5 @@
-"""One execution of a plan in a transaction. Simple queries, portals, cursors and routines all share these steps.
+"""One execution of a plan in a transaction. Every plan starts here, whatever its statement's route, and also in a
+routine, a COPY or a subscription.
 
 Invariants:
 1. A statement that locks or writes is refused in a read-only transaction before it runs, and in one that has
@@ -13,19 +14,22 @@ Invariants:
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar
 
+from txndb.errors import InternalError, LockTimeoutError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.execution_sets import NotASetError
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
 from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
-from txndb.sql.session.block import Block
-from txndb.sql.session.transactions import UNNAMED, Transactions
+from txndb.sql.session.block import ERRORS_WITHOUT_DATA, Block, SavepointMark
+from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.undo import StatementMark
 
 T = TypeVar("T")
 Work = Callable[[ExecContext], Coroutine[Any, Any, T]]
@@ -45,19 +49,25 @@ class Destination(ABC, Generic[T]):
 
 
 class Execution:
-    """A statement that is ready to run."""
+    """A statement that is ready to run.
 
+    A statement in a batch starts before its batch has a transaction, so it has no `block`, and supports only `run`.
+    Its route guarantees that it may write, follows no DDL and never restarts (`Router`).
+    """
+
+    block: Block
     columns: tuple[ColumnInfo, ...] | None = None
     """The result columns, as the client knows them."""
     owns_block = False
     """Whether the transaction exists for this statement alone, and ends when its destination returns."""
+    _may_restart = False
     _ends_block = False
     _is_exhausted = False
 
     def __init__(
         self,
         transactions: Transactions,
-        block: Block,
+        block: Block | None,
         executable: Executable,
         exec_context: ExecContext,
         values: Sequence[Datum],
@@ -65,17 +75,19 @@ class Execution:
         executes: bool = True,
     ) -> None:
         plan = executable.plan
+        self.transactions = transactions
+        self.executable = executable
+        self.exec_context = exec_context
+        exec_context.params = executable.parameters(values) if plan.outer_count else values
+        if block is None:
+            return
+        self.block = block
         # A volatile function is refused only if it does write.
         if plan.locks and executes and (block.txn is None or block.writes_refused or block.has_only_read):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
         exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
         if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):
             exec_context.view = block.view
-        exec_context.params = executable.parameters(values) if plan.outer_count else values
-        self.transactions = transactions
-        self.block = block
-        self.executable = executable
-        self.exec_context = exec_context
         self._may_restart = plan.skips_locked or (
             plan.rechecks_rows and type(exec_context.view) is StatementView
         )
@@ -89,35 +101,54 @@ class Execution:
             return self._run_in_subtransaction(work)
         return self._run_with_restarts(work, None)  # It locks all of its rows before it changes anything.
 
+    def run_step(self, step: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
+        """Run a part of an INSERT whose rows arrive in parts, as in COPY."""
+        assert not self._may_restart
+        return self.executable.enter(self.exec_context, step)
+
+    async def try_as_set(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T | None:
+        """Run a set of executions through `work`. If it fails or would have to wait, undo it and return None."""
+        txn = self.block.write_txn(self.executable.kind)
+        mark = StatementMark(self.transactions.context, is_shortcut=True)
+        with self.transactions.subtransaction(self.block) as savepoint:
+            try:
+                with txn.nowait_scope():
+                    return await self.executable.enter(self.exec_context, work)
+            except (TxndbError, NotASetError, RestartStatementError, RecursionError) as error:
+                if isinstance(error, InternalError):
+                    raise  # Running the statements one by one would hide a bug of the set.
+                if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
+                    raise
+            await self._undo(mark, savepoint)
+            await txn.release_unused_locks(savepoint.locks)
+            return None
+
     async def _run_in_subtransaction(self, work: Work[T]) -> T:
-        context = self.transactions.context
-        advisory_counts = context.locks.session_counts()
+        with self.transactions.subtransaction(self.block) as savepoint:
+            return await self._run_with_restarts(work, savepoint)
 
-        async def undo() -> None:
-            catalog = self.block.catalog
-            await self.transactions.rollback_to(self.block, UNNAMED)
-            await context.locks.restore_session_counts(advisory_counts)
-            if self.block.catalog is not catalog:  # A function has run DDL.
-                self.exec_context.catalog = context.use_catalog(
-                    await self.block.current_catalog(), self.block
-                )
-
-        with self.transactions.subtransaction(self.block):
-            return await self._run_with_restarts(work, undo)
-
-    async def _run_with_restarts(self, work: Work[T], undo: Callable[[], Awaitable[None]] | None) -> T:
-        notices = self.transactions.context.notices
-        notice_count = len(notices)
+    async def _run_with_restarts(self, work: Work[T], savepoint: SavepointMark | None) -> T:
+        mark = StatementMark(self.transactions.context)
         while True:
             try:
                 return await work(self.exec_context)
             except RestartStatementError:
-                del notices[notice_count:]
-            if undo is not None:
-                await undo()
+                await self._undo(mark, savepoint)
             self.exec_context.restart()
             if isinstance(self.exec_context.view, StatementView):
                 self.exec_context.view.restart()
+
+    async def _undo(self, mark: StatementMark, savepoint: SavepointMark | None) -> None:
+        """Undo the statement, but keep its row locks. It needs no savepoint if it cannot have changed anything."""
+        block = self.block
+        catalog = block.catalog
+        mark.undo_in_memory()  # The notices must be gone even if the transaction turns out to be aborted.
+        if savepoint is not None:
+            await self.transactions.rollback_to(block, savepoint.name)
+        await mark.undo()
+        if block.catalog is not catalog:  # A function has run DDL.
+            context = self.transactions.context
+            self.exec_context.catalog = context.use_catalog(await block.current_catalog(), block)
 
     def keep_open(self) -> None:
         """Allow the destination to keep reading from `batches` after its `receive` has returned.

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Sequence
 from functools import partial
+from typing import Any
 
-from txndb.errors import InternalError, LockTimeoutError, TxndbError
+from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, may_run_as_set
-from txndb.sql.executor.read_committed import RestartStatementError
+from txndb.sql.executor.execution_sets import ExecutionSet, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag
-from txndb.sql.session.block import ERRORS_WITHOUT_DATA
 from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
-from txndb.sql.session.transactions import UNNAMED
 
 Parameters = Sequence[Sequence[Datum]]
 
@@ -25,14 +23,11 @@ async def run(
 ) -> AsyncGenerator[list[Result], None]:
     """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction.
 
-    The statement's route must be SET.
+    The statement must be announced, and its route must be SET.
     """
-    sequences = session.context.sequences
     if session.transactions.current is None:
         session.transactions.open_implicit()
-    session.backend_status.query = prepared.text
     session.queries.close_portal("")
-    sequences.record()
     try:
         if results := await session.guard.run(
             _run_as_set(session, prepared, parameters), new=prepared.source
@@ -40,11 +35,10 @@ async def run(
             session.queries.finished = prepared, results[-1]
             yield results
             return
-        sequences.rewind()
         for params in parameters:
             yield [await session.run_prepared(prepared, params)]
     finally:
-        sequences.stop_recording()
+        session.context.sequences.stop_recording()
 
 
 async def _run_as_set(session: Session, prepared: PreparedStatement, parameters: Parameters) -> list[Result]:
@@ -68,7 +62,7 @@ async def _run_as_set(session: Session, prepared: PreparedStatement, parameters:
 
 
 class _ToResults(Destination[list[Result]]):
-    """Runs a set under a savepoint, to which it returns if anything goes wrong or would have to wait."""
+    """Runs the executions as a set. It has no results if they have to run one by one."""
 
     def __init__(self, source: Source, parameters: Parameters) -> None:
         self._source = source
@@ -77,30 +71,19 @@ class _ToResults(Destination[list[Result]]):
 
     async def receive(self, execution: Execution) -> list[Result]:
         executable = execution.executable
-        transactions = execution.transactions
-        block = execution.block
         x = execution.exec_context
-        notices = transactions.context.notices
-        notice_count = len(notices)
         if not may_run_as_set(executable):  # The plan has changed.
             return []
-        txn = block.write_txn(executable.kind)
-        transactions.context.label_locks(block, self._source.text)
-        values_of = partial(self._source.values, executable)
-        with transactions.subtransaction(block):
-            try:
-                values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
-                with txn.nowait_scope():
-                    outcomes = await executable.enter(x, ExecutionSet(executable, x, values).run)
-            except (TxndbError, NotASetError, RestartStatementError, RecursionError) as error:
-                if isinstance(error, InternalError):
-                    raise  # Running the statements one by one would hide a bug of the set.
-                if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
-                    raise
-                del notices[notice_count:]
-                savepoint = await transactions.rollback_to(block, UNNAMED)
-                await txn.release_unused_locks(savepoint.locks)
-                return []
+        execution.transactions.context.label_locks(execution.block, self._source.text)
+
+        def run_set() -> Coroutine[Any, Any, Outcomes]:
+            values_of = partial(self._source.values, executable)
+            values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
+            return ExecutionSet(executable, x, values).run()
+
+        outcomes = await execution.try_as_set(run_set)
+        if outcomes is None:
+            return []
         counts = [count for count, _ in outcomes]
         self.row_count = sum(counts)
         tags = {count: command_tag(executable.kind, count) for count in dict.fromkeys(counts)}

@@ -27,6 +27,7 @@ from txndb.sql.session.block import WEAK_LEVELS, Block, SavepointMark
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.timeouts import RetryDeadline
+from txndb.sql.session.undo import StatementMark
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
@@ -319,12 +320,12 @@ class Transactions:
         return mark
 
     @contextmanager
-    def subtransaction(self, block: Block) -> Iterator[None]:
+    def subtransaction(self, block: Block) -> Iterator[SavepointMark]:
         """Run the `with` block under a savepoint with the name `UNNAMED`."""
         depth = len(block.savepoints)
         block.savepoint(UNNAMED, self.context.settings.values, self.context.settings.replaced)
         try:
-            yield
+            yield block.savepoints[depth]
         finally:
             block.end_savepoints(depth)
             self.queries.release_to_depth(depth)
@@ -355,8 +356,7 @@ class Transactions:
         age = self.inherited_age
         self.inherited_age = None
         deadline = RetryDeadline(lock_wait_us)
-        notice_count = len(self.context.notices)
-        advisory_counts = self.context.locks.session_counts()
+        mark = StatementMark(self.context)
         for number in range(1, ATTEMPTS_MAX + 1):
             block = self.new_block(read_only=read_only, age=age)
             block.must_be_newest = number > 1
@@ -368,8 +368,7 @@ class Transactions:
                 return await attempt(block)
             except RetryError as error:
                 deadline.check_deadline(error)
-                del self.context.notices[notice_count:]
-                await self.context.locks.restore_session_counts(advisory_counts)
+                await mark.undo()
                 # The frames would hold the rows read and written until a late garbage collection.
                 clear_frames(error.__traceback__)
                 if number == ATTEMPTS_MAX:

@@ -139,8 +139,8 @@ class CopyFrom:
         self._unflushed_bytes = 0
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
-        x = session.context.exec_context(block, block.catalog, ())
-        self.x = Execution(session.transactions, block, found, x, ()).exec_context
+        self.x = session.context.exec_context(block, block.catalog, ())
+        self._execution = Execution(session.transactions, block, found, self.x, ())
 
     def bound(self) -> Bound | None:
         """Return how long to wait for the next data, and the error to raise after that."""
@@ -170,10 +170,10 @@ class CopyFrom:
                     await interruptible(partial(self.reader.feed, piece, batch, last=last))
                 except TxndbError:
                     if not self.found.calls:  # a trigger may fix an invalid row
-                        await self.found.enter(self.x, self._check)
+                        await self._execution.run_step(self._check)
                     raise
                 while batch.rows and (last or self._is_batch_full()):
-                    await self.found.enter(self.x, self._flush)
+                    await self._execution.run_step(self._flush)
                     await asyncio.sleep(0)
         except TxndbError as error:
             raise await self._fail(error) from None
@@ -225,7 +225,7 @@ class CopyFrom:
             if self.loader is not None:
                 await self.loader.writer.finish()
             if self.found.calls and not self.count:  # statement triggers fire even without rows
-                await self.found.enter(self.x, self._flush)
+                await self._execution.run_step(self._flush)
             await run_after_checks(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None

@@ -24,8 +24,10 @@ from txndb.sql.large_values import (
     PAUSING,
     Pausing,
 )
-from txndb.sql.session.context import SessionContext
+from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.undo import StatementMark
 from txndb.txn.api import Lock, LockMark, existence_key_of
 
 KEYS_MAX: Final = 128
@@ -75,9 +77,10 @@ class BatchedStatement:
 
     __slots__ = (
         "_coroutine",
-        "_notice_count",
+        "_mark",
         "_params",
         "_size",
+        "_transactions",
         "age",
         "attempts",
         "catalog",
@@ -99,14 +102,15 @@ class BatchedStatement:
 
     def __init__(
         self,
-        context: SessionContext,
+        transactions: Transactions,
         catalog: Catalog,
         executable: Executable,
         source: Source,
         params: Sequence[Datum],
         on_end: EndCallback,
     ) -> None:
-        self.context = context
+        self._transactions = transactions
+        self.context = context = transactions.context
         self.catalog = catalog
         self.executable = executable
         self.source = source
@@ -127,7 +131,7 @@ class BatchedStatement:
         a lock. KEY_SHARE asks for `Txn.lock_parents`, and is answered with the keys that exist.
         """
         self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
-        self._notice_count = len(context.notices)
+        self._mark = StatementMark(context, is_shortcut=True)
 
     # --- running
 
@@ -145,14 +149,13 @@ class BatchedStatement:
         self._size = 0
         exec_context = context.batch_context(self, self.catalog)
         try:
-            exec_context.params = executable.parameters(
-                self.source.values(executable, self._params, context.env)
-            )
+            values = self.source.values(executable, self._params, context.env)
         except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.wanted = None
             self.error = error
             return
-        self._coroutine = executable.run_without_waiting(exec_context)
+        execution = Execution(self._transactions, None, executable, exec_context, values)
+        self._coroutine = execution.run(executable.run_without_waiting)
         self.resume(None)
 
     def resume(self, values: Values | None) -> None:
@@ -173,16 +176,13 @@ class BatchedStatement:
                 PAUSING.reset(token)
 
     def undo(self) -> None:
-        """Abandon the current execution: drop its notices, and rewind its sequence calls so that a retry gets the same
-        values.
-        """
+        """Abandon the current execution."""
         if self.wanted is not None:
             assert self._coroutine is not None
             self.wanted = None
             with suppress(MustRunAloneError):
                 self._coroutine.throw(MustRunAloneError())
-        del self.context.notices[self._notice_count :]
-        self.context.sequences.rewind()
+        self._mark.undo_in_memory()
 
     @property
     def must_run_alone(self) -> bool:

@@ -55,7 +55,7 @@ class Submitter:
         self._guard.begin_batched(self._interrupt)
         self._on_done = on_done
         statement = self._statement = BatchedStatement(
-            self._context, catalog, executable, source, params, self._on_end
+            self._transactions, catalog, executable, source, params, self._on_end
         )
         if not may_run:
             scheduler.enqueue(flow, self._start_in_turn)

@@ -36,6 +36,7 @@ from txndb.sql.jobs.records import (
     TEXT_CHARS_MAX,
 )
 from txndb.sql.session.block import Block
+from txndb.sql.session.execution import Execution
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import UNCHANGED, RowChange
 from txndb.sql.subscriptions.state import (
@@ -292,6 +293,10 @@ async def run_as_statement(
     """Run a writer's work so that it can call the functions of the table's owner, and then run its checks."""
     block.use(target.executable.uses)
     watches = target.fires_triggers or target.router is not None
-    with as_owner(session, block, target.table), watching_writes(x) if watches else nullcontext():
-        await routines_of(x.env).entered(x, work, target.executable.plan.relations)
-        await run_after_checks(x)
+
+    async def write(x: ExecContext) -> None:
+        with as_owner(session, block, target.table), watching_writes(x) if watches else nullcontext():
+            await routines_of(x.env).entered(x, work, target.executable.plan.relations)
+            await run_after_checks(x)
+
+    await Execution(session.transactions, block, target.executable, x, ()).run(write)
