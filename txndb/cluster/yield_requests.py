@@ -25,7 +25,7 @@ def on_request(node: NodeRole, sender: NodeId, request: YieldRequest) -> None:
     """Make one of this node's transactions yield now or after its delay, or answer that it cannot."""
     attempt = node.transactions.get(request.attempt)
     if attempt is not None and attempt.waits.yield_policy:
-        attempt.yield_conflict = attempt.yield_conflict or request.conflict
+        attempt.yielding.conflict = attempt.yielding.conflict or request.conflict
         if not request.is_urgent:
             yielding.on_obstruction(node, attempt, request.key)
             return

@@ -12,14 +12,14 @@ from txndb.errors import InternalError, RetryError
 from txndb.memory.budget import MemoryBudget, Reservation
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
-from txndb.ranges.contention import Conflict
 from txndb.resources.limits import NodeLimits
-from txndb.txn.api import LockWaits, ReaderLease, Validity
+from txndb.txn.api import LockWaits, Validity
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.dispatch import unexpected_response
 from txndb.txn.footprint import LockFootprint
 from txndb.txn.state import CommitState
 from txndb.txn.upgrades import UpgradeTracker
+from txndb.txn.yield_state import YieldState
 
 ResponseT = TypeVar("ResponseT", bound=api.Response)
 
@@ -50,17 +50,6 @@ class Attempt:
     If the commit has to restart, the same object continues under a new attempt id.
     """
 
-    # Most attempts never set these fields, which belong to `txndb.txn.locks.yielding` (rule K10).
-    yield_lease: ReaderLease | None = None
-    yield_after_us = 0
-    yield_timer: asyncio.TimerHandle | None = None
-    yield_ts = Timestamp(0)
-    """The timestamp of the snapshot that the attempt has become, or 0 if it has not yielded."""
-    yield_key = b""
-    """The key that another transaction needed, if that is why the attempt has yielded."""
-    yield_conflict: Conflict | None = None
-    yield_validation: asyncio.Task[None] | None = None
-
     notes: WriteBuffer | None = None
     """See `Transaction.notes`."""
 
@@ -75,6 +64,7 @@ class Attempt:
         self.lock_memory: Reservation | None = None
         self.bounds = TimestampBounds()
         self.waits = LockWaits(limits.lock_wait_us)
+        self.yielding = YieldState(self.waits)
         self.upgrades = upgrades
         self.wound: api.Wounded | None = None
         """The reason why the attempt can only be rolled back."""
@@ -94,7 +84,7 @@ class Attempt:
         The notice is ignored once a request that may commit has been sent, since only the recorded outcome counts then
         (rule M7). Likewise, only the validation of its reads counts once the attempt has yielded (rule K10).
         """
-        if self.can_commit and not self.state.is_sealed and not self.yield_ts:
+        if self.can_commit and not self.state.is_sealed and not self.yielding.read_ts:
             self.wound = api.Wounded(reason, key, winner)
 
     def check_not_wounded(self) -> None:
@@ -120,14 +110,9 @@ class Attempt:
 
     def fail_after_yield(self) -> RetryError:
         """Fail an attempt that wants to write or to lock after it has yielded, and return the error to raise."""
-        error = self.fail("it had only read, and yielded its locks to another transaction", self.yield_key)
+        error = self.fail("it had only read, and yielded its locks to another transaction", self.yielding.key)
         error.hint = "Retry the transaction. To keep the locks, read with FOR UPDATE or FOR SHARE."
         return error
-
-    def stop_yield_timer(self) -> None:
-        if self.yield_timer is not None:
-            self.yield_timer.cancel()
-            self.yield_timer = None
 
     def expect(self, response: api.Response, expected: type[ResponseT]) -> ResponseT:
         """Like `dispatch.expect`, but fail the attempt if the response says that it was wounded."""
@@ -147,7 +132,7 @@ class Attempt:
         self.buffer.close()
         if self.notes is not None:
             self.notes.close()
-        self.stop_yield_timer()
+        self.yielding.stop_timer()
         self.footprint.cache.clear()
         if self.lock_memory is not None:
             self.lock_memory.close()
@@ -160,7 +145,7 @@ class Attempt:
             raise InternalError(f"an attempt releases its locks in the phase {state.phase.name}")
         if state.is_sealed and not self.buffer.has_writes:
             raise InternalError(f"an attempt without writes uses the protocol {state.protocol.name}")
-        if state.is_sealed and self.yield_ts:
+        if state.is_sealed and self.yielding.read_ts:
             raise InternalError("a transaction attempt commits writes after it has yielded its locks")
         if state.may_have_committed and self.waits.pending_request:
             raise InternalError(f"an attempt waits for a lock in the phase {state.phase.name}")

@@ -184,9 +184,9 @@ class Transaction:
     async def check(self) -> None:
         attempt = self.attempt
         attempt.check_not_wounded()
-        if not attempt.yield_ts:
+        if not attempt.yielding.read_ts:
             await held_locks.confirm(self._gateway.sender, attempt)
-        if attempt.yield_ts:  # It may have yielded during the confirmation.
+        if attempt.yielding.read_ts:  # It may have yielded during the confirmation.
             await yielding.wait_until_valid(attempt)
         if attempt.footprint.optimistic_pages:
             await optimistic_scan.validate(self._gateway.sender, attempt, self.unlocked_view().fix())
@@ -194,29 +194,20 @@ class Transaction:
     # --- yielding
 
     def allow_yield(self, lease: ReaderLease, after_us: int) -> None:
-        attempt = self.attempt
-        if attempt.yield_ts or self._gateway.version_in_use < Since.READERS_YIELD:
-            return
-        if after_us != attempt.yield_after_us:
-            attempt.stop_yield_timer()
-            attempt.yield_after_us = after_us
-        attempt.yield_lease = lease
-        if after_us == 0:
-            self.waits.yield_policy = api.YieldPolicy.INSTEAD_OF_WOUND
-        else:
-            self.waits.yield_policy = api.YieldPolicy.AFTER_DELAY if after_us > 0 else api.YieldPolicy.NEVER
+        if self._gateway.version_in_use >= Since.READERS_YIELD:
+            self.attempt.yielding.allow(lease, after_us)
 
     def forbid_yield(self) -> None:
         attempt = self.attempt
-        if attempt.yield_ts:
-            if attempt.yield_conflict is not None and attempt.wound is None:
-                self._gateway.contention.count_abort(attempt.yield_conflict)
+        if attempt.yielding.read_ts:
+            if attempt.yielding.conflict is not None and attempt.wound is None:
+                self._gateway.contention.count_abort(attempt.yielding.conflict)
             raise attempt.fail_after_yield()
-        self.waits.yield_policy = api.YieldPolicy.NEVER
+        attempt.yielding.forbid()
 
     @property
     def has_yielded(self) -> bool:
-        return bool(self.attempt.yield_ts)
+        return bool(self.attempt.yielding.read_ts)
 
     # --- writing
 
@@ -301,7 +292,7 @@ class Transaction:
 
     async def commit(self) -> Timestamp:
         try:
-            if self.attempt.yield_ts:
+            if self.attempt.yielding.read_ts:
                 return await yielding.commit(self.attempt)
             return await commit(self._locker, is_batch=self.is_batch)
         finally:
@@ -318,7 +309,7 @@ class Transaction:
             return
         # Only the shutdown of the node interrupts a commit whose outcome is open.
         state.enter(Phase.UNKNOWN if state.may_have_committed else Phase.ABORTED)
-        if not self.attempt.yield_ts:
+        if not self.attempt.yielding.read_ts:
             held_locks.release_in_background(self._gateway, self.attempt)
 
     async def released(self, timeout_s: float) -> None:

@@ -33,8 +33,12 @@ async def _read_newest(
 def _resume_locking(self: Transaction) -> None:
     """Let a transaction that has released its read locks write, as if it had never read."""
     attempt = self.attempt
-    if attempt.yield_ts and attempt.yield_validation is not None and attempt.yield_validation.done():
-        attempt.yield_ts = Timestamp(0)
+    if (
+        attempt.yielding.read_ts
+        and attempt.yielding.validation is not None
+        and attempt.yielding.validation.done()
+    ):
+        attempt.yielding.read_ts = Timestamp(0)
         attempt.footprint = LockFootprint()
         self._gateway.register(attempt)
     _forbid_yield(self)

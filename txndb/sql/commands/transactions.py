@@ -61,16 +61,16 @@ async def commit(
     if block is None:
         return Result("COMMIT")
     transactions = session.transactions
-    if not block.failed:
+    if not block.state.has_failed:
         await session.queries.persist_holdable_cursors()
-    transactions.leave(keep_settings=not block.failed)
-    if block.failed:
+    transactions.leave(keep_settings=not block.state.has_failed)
+    if block.state.has_failed:
         await block.rollback()
     else:
         await transactions.commit_or_keep_age(block)
     if node.chain:
         _chain(transactions, block)
-    return Result("ROLLBACK" if block.failed else "COMMIT")
+    return Result("ROLLBACK" if block.state.has_failed else "COMMIT")
 
 
 async def rollback(

@@ -79,7 +79,7 @@ class BackendStatus:
             state = "active"
         elif block is None:
             state = "idle"
-        elif block.failed:
+        elif block.state.has_failed:
             state = "idle in transaction (aborted)"
         else:
             state = "idle in transaction"
@@ -122,7 +122,9 @@ class BackendStatus:
     def shared_snapshots(self) -> dict[str, int]:
         """Return the snapshots that the open transaction has exported or imported."""
         block = self._transactions.current
-        return self.slot_snapshots if block is None or block.dead else block.shared_snapshots or {}
+        return (
+            self.slot_snapshots if block is None or block.state.is_aborted else block.shared_snapshots or {}
+        )
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
         """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,

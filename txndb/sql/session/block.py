@@ -37,6 +37,7 @@ from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session import migrations
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
+from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.sql.statistics.cache import TransactionEvents
@@ -76,8 +77,7 @@ class Block:
     Invariants:
     1. All statements see the catalog version of one catalog lease, plus the transaction's own DDL (rule K6). A newer
        lease may replace it if every object used so far is the same in both versions (rule D9).
-    2. Once the transaction is `dead` (it has lost a lock), every statement but ROLLBACK fails with 40001 or 25P02 (rule
-       K7).
+    2. Once the transaction has lost a lock, every statement but ROLLBACK fails with 40001 or 25P02 (rule K7).
     3. Once its `Txn` has yielded, it sees the catalog as of that snapshot, and can neither write nor lock (rule K10).
     """
 
@@ -87,12 +87,9 @@ class Block:
         "base",
         "catalog",
         "counts",
-        "dead",
         "deferred",
         "explicit",
-        "failed",
         "garbage",
-        "has_only_read",
         "isolation",
         "lease",
         "lock_wait_us",
@@ -108,6 +105,7 @@ class Block:
         "shared_snapshots",
         "snapshot",
         "start_settings",
+        "state",
         "table_events",
         "time_us",
         "txn",
@@ -123,6 +121,7 @@ class Block:
         *,
         explicit: bool,
         read_only: bool = False,
+        may_yield: bool = False,
         age: Age | None = None,
         at: Timestamp | None = None,
         settings: dict[str, str] | None = None,
@@ -133,8 +132,7 @@ class Block:
         """The requested isolation level, or "" if none was requested."""
         self.reads_committed = False
         """Whether each statement has a snapshot of its own."""
-        self.failed = False
-        self.dead = False
+        self.state = BlockState(may_yield=may_yield)
         self.writes_refused = False
         """Whether READ ONLY was set after the transaction had started as read-write. Its earlier writes are still
         committed.
@@ -183,8 +181,6 @@ class Block:
         then.
         """
         self.lock_wait_us = 0
-        self.has_only_read = False
-        """Whether this is a session's read-write transaction that has begun no statement that writes or locks."""
         self.yield_after_us = 0
         if read_only:
             self.snapshot = services.kv.snapshot(at)
@@ -205,7 +201,7 @@ class Block:
     def allow_yield(self) -> None:
         """Let a serializable transaction that has only read yield its locks, with its current delay (rule K10)."""
         if (
-            self.has_only_read
+            self.state.has_only_read
             and not self.reads_committed
             and self.txn is not None
             and self.lease is not None
@@ -214,9 +210,9 @@ class Block:
 
     def forbid_yield(self) -> None:
         """Begin a statement that writes or locks. Raise `RetryError` if the transaction has yielded (rule K10)."""
-        if self.has_only_read and self.txn is not None:
+        if self.state.has_only_read and self.txn is not None:
             self.txn.forbid_yield()
-            self.has_only_read = False
+            self.state.begin_writing()
 
     @property
     def has_yielded(self) -> bool:
@@ -540,7 +536,7 @@ class Block:
         If the transaction has lost a lock or its catalog lease, `error` may be the result of inconsistent reads, so
         `RetryError` is returned in its place (rule K4). `UnavailableError` is returned if that cannot be determined.
         """
-        if isinstance(error, ERRORS_WITHOUT_DATA) or self.dead or self.failed:
+        if isinstance(error, ERRORS_WITHOUT_DATA) or self.state.has_failed:
             return error
         try:
             if self.txn is not None:
@@ -563,7 +559,7 @@ class Block:
         if self.counts is not None:
             self.counts.rollbacks += 1
             self.counts = None
-        self.has_only_read = False
+        self.state.end()
         if self.table_events:
             self.services.statistics.cache.discard(self.table_events)
         if self.lease is not None:
@@ -718,7 +714,7 @@ class Block:
     def rollback_to(self, name: str) -> SavepointMark:
         """Run ROLLBACK TO SAVEPOINT. Return the mark, which holds the settings to restore."""
         index = self._savepoint_index(name)
-        if self.dead:
+        if self.state.is_aborted:
             raise sql_error(
                 SqlState.IN_FAILED_SQL_TRANSACTION,
                 "current transaction is aborted, commands ignored until end of transaction block",
@@ -738,7 +734,7 @@ class Block:
         if self.pending_notifies is not None:
             self.pending_notifies.back_to(savepoint.pending_notifies)
         self.writes_refused = savepoint.writes_refused
-        self.failed = False
+        self.state.recover()
         return savepoint
 
     def set_catalog(self, catalog: Catalog) -> None:

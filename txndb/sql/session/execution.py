@@ -83,7 +83,11 @@ class Execution:
             return
         self.block = block
         # A volatile function is refused only if it does write.
-        if plan.locks and executes and (block.txn is None or block.writes_refused or block.has_only_read):
+        if (
+            plan.locks
+            and executes
+            and (block.txn is None or block.writes_refused or block.state.has_only_read)
+        ):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
         exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
         if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):

@@ -227,7 +227,7 @@ class Guard:
         must not run without them.
         """
         block = self._transactions.current
-        if self._has_started() or (block is not None and block.failed):
+        if self._has_started() or (block is not None and block.state.has_failed):
             return False
         return self._context.services.plans.get(source.text) is not None or self._is_one_of(source, PLANNED)
 

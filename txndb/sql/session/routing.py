@@ -61,7 +61,7 @@ class Router:
         block = self._transactions.current
         if not self._context.may_batch or self._submitter.unbatched is not None:
             return Route.GENERAL
-        if block is not None and block.failed:
+        if block is not None and block.state.has_failed:
             return Route.GENERAL
         if is_pipelined:
             return Route.SET if self._fits_set(source, block) else Route.GENERAL

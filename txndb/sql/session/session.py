@@ -127,7 +127,7 @@ class Session:
         block = self.transactions.current
         if block is None or not block.explicit:
             return "I"
-        return "E" if block.failed else "T"
+        return "E" if block.state.has_failed else "T"
 
     @property
     def in_transaction(self) -> bool:
@@ -287,7 +287,7 @@ class Session:
         else:
             self.context.label_locks(block, source.text)
         try:
-            if block is not None and block.failed:
+            if block is not None and block.state.has_failed:
                 self.check_allowed_after_failure(source)
             result = await self.dispatch(source, params, block)
             return result
@@ -438,7 +438,11 @@ class Session:
     def prepare_cached(self, sql: str, param_oids: Sequence[int]) -> PreparedStatement | None:
         """Prepare the unnamed statement at once if its syntax and plan are cached, and otherwise return None."""
         block = self.transactions.current
-        if len(sql) > SYNTAX_TEXT_MAX or self.guard.is_ending or (block is not None and block.failed):
+        if (
+            len(sql) > SYNTAX_TEXT_MAX
+            or self.guard.is_ending
+            or (block is not None and block.state.has_failed)
+        ):
             return None
         source = prepared_source(self.services, sql, tuple(param_oids))
         statements = self.services.syntax.get(source.text)
@@ -488,7 +492,7 @@ class Session:
         prepared.created_us = self.env.now_us()
         node = self.planner.node(source)
         block = self.transactions.current
-        if block is not None and block.failed:
+        if block is not None and block.state.has_failed:
             self.check_allowed_after_failure(source)
         if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(prepared, source)
@@ -584,7 +588,7 @@ class Session:
         source = portal.prepared.source
         if source.empty:
             return Result("")
-        if portal.block is not None and portal.block.failed:
+        if portal.block is not None and portal.block.state.has_failed:
             self.check_allowed_after_failure(source)
         if portal.readable:
             return await self._read_more(portal, max_rows)
@@ -628,7 +632,7 @@ class Session:
         """Return the first rows of a query that stays open between calls."""
         try:
             block = self.transactions.current
-            if block is not None and block.failed:
+            if block is not None and block.state.has_failed:
                 self.check_allowed_after_failure(portal.prepared.source)
             if block is None:
                 self.transactions.autocommit_text = portal.prepared.source.text

@@ -40,7 +40,7 @@ class TemporaryTables:
         schema = None if catalog is None else catalog.schema(self._info.temporary, self._info.database_id)
         if catalog is None or schema is None or block.read_only:
             return
-        if block.has_only_read and block.txn is not None and not block.txn.has_writes:
+        if block.state.has_only_read and block.txn is not None and not block.txn.has_writes:
             return  # The tables are still empty, and a transaction that has yielded could not write (rule K10).
         for name, action in list(self.on_commit.items()):
             relation = (block.catalog or catalog).relation(self._info.database_id, name, schema.id)

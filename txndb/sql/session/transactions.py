@@ -110,6 +110,7 @@ class Transactions:
             self.context.services,
             explicit=explicit,
             read_only=read_only and not needs_snapshot_per_statement,
+            may_yield=not read_only,
             age=age,
             at=at,
             settings=self.context.settings.values,
@@ -120,7 +121,6 @@ class Transactions:
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
         if not read_only:
             self._retry_count = 0 if age is None else min(self._retry_count + 1, YIELD_DELAY_STEPS_MAX)
-            block.has_only_read = True
             self._set_yield_delay(block)
         return block
 
@@ -277,16 +277,15 @@ class Transactions:
         if block is None:
             return
         self.context.identity.redact_error(error)  # before SET LOCAL ROLE ends
-        if isinstance(error, RetryError):
-            block.dead = True
+        is_conflict = isinstance(error, RetryError)
+        if is_conflict or (
+            isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry
+        ):
             self.keep_age(block)
-        elif isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry:
-            self.keep_age(block)
-        block.failed = True
+        block.state.fail(may_recover=block.explicit and bool(block.savepoints) and not is_conflict)
         if not block.explicit:
             await self.drop_implicit()
-        elif block.dead or not block.savepoints:
-            block.dead = True
+        elif block.state.is_aborted:
             await block.rollback()
 
     # --- settings

@@ -103,7 +103,7 @@ async def _escalate_in_range(
         response = await sender.send(
             start, api.Escalate(attempt.meta, token, start, end, mode), sender.deadline_us()
         )
-        if attempt.yield_ts:
+        if attempt.yielding.read_ts:
             return  # The attempt has yielded meanwhile, and needs its locks no longer (K10).
         granted += [(low, high, token) for low, high in attempt.expect(response, api.Escalated).spans]
     await asyncio.sleep(0)

@@ -62,7 +62,7 @@ async def _validate_in_range(
         page = [(start, end) for start, end, _ in spans[first : first + CHECKED_LOCKS_MAX]]
         request = api.Validate(attempt.meta, token, page, read_ts)
         response = await sender.send(key, request, deadline_us)
-        if attempt.yield_ts and not read_ts:
+        if attempt.yielding.read_ts and not read_ts:
             return  # The attempt has yielded meanwhile, and may have released the locks itself (K10).
         attempt.expect(response, api.Ok)
 

@@ -252,7 +252,7 @@ class Locker:
         awaits anything else, because yielding validates only the recorded ones (rule K10).
         """
         gateway = self.gateway
-        if self.attempt.yield_ts:
+        if self.attempt.yielding.read_ts:
             return await yielding.read(gateway, self.attempt, key, request)
         request = compat.adapt_lock_request(gateway.version_in_use, request)
         waits = self.attempt.waits
@@ -261,13 +261,13 @@ class Locker:
         waits.pending_key = key
         try:
             response = await gateway.sender.send(key, request, deadline_us)
-            if not self.attempt.yield_ts:
+            if not self.attempt.yielding.read_ts:
                 return response
         except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
             self.attempt.footprint.add_stray(key)
             raise
         except TxndbError:
-            if not self.attempt.yield_ts:
+            if not self.attempt.yielding.read_ts:
                 raise
         finally:
             waits.pending_request = 0
@@ -279,7 +279,7 @@ class Locker:
         `token` identifies the transaction's entry in the range's lock table. If it differs from the token seen before,
         the range has lost the earlier locks, and the transaction must retry (rule K1).
         """
-        if self.attempt.yield_ts:
+        if self.attempt.yielding.read_ts:
             if token:
                 raise self.attempt.fail("it yielded its locks while one of its reads was still in progress")
             return

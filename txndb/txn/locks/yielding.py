@@ -7,7 +7,7 @@ so a scan or a cursor continues where it was.
 Yielding runs beside the transaction's statement, if it has one.
 
 Invariants:
-1. Everything that the transaction reads was either recorded in its footprint before `Attempt.yield_ts` was chosen, or
+1. Everything that the transaction reads was either recorded in its footprint before its timestamp was chosen, or
    is read at that timestamp after the validation has succeeded.
 2. No lock is released before the validation has ended.
 3. A transaction that has yielded commits no write.
@@ -26,18 +26,15 @@ from txndb.txn.footprint import NO_TOKEN
 from txndb.txn.gateway import Gateway
 from txndb.txn.locks import held_locks
 from txndb.txn.state import CommitProtocol, Phase
-
-
-def _has_only_read(attempt: Attempt) -> bool:
-    return bool(attempt.waits.yield_policy) and not attempt.buffer.has_writes
+from txndb.txn.yield_state import YieldPhase
 
 
 def on_obstruction(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> None:
     """Note that the attempt is in another transaction's way at `key`. The first call starts its delay, if any."""
     has_delay = attempt.waits.yield_policy == api.YieldPolicy.AFTER_DELAY
-    if has_delay and attempt.yield_timer is None and not attempt.state.has_ended:
-        attempt.yield_timer = asyncio.get_running_loop().call_later(
-            attempt.yield_after_us / 1e6, try_yield, gateway, attempt, key
+    if has_delay and attempt.yielding.timer is None and not attempt.state.has_ended:
+        attempt.yielding.timer = asyncio.get_running_loop().call_later(
+            attempt.yielding.after_us / 1e6, try_yield, gateway, attempt, key
         )
 
 
@@ -47,11 +44,12 @@ def try_yield(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> bool:
     If so, its last use of the catalog lease is already recorded, so DDL need not wait for it (rule D4). A reader
     that has already lost a lock fails, but releases its other locks.
     """
-    if attempt.yield_ts:
+    if attempt.yielding.phase is YieldPhase.YIELDED:
         return True
-    lease = attempt.yield_lease
-    if lease is None or not _has_only_read(attempt):
+    if attempt.yielding.phase is YieldPhase.FORBIDDEN or attempt.buffer.has_writes:
         return False
+    lease = attempt.yielding.lease
+    assert lease is not None
     if attempt.state.phase is not Phase.ACTIVE:
         return attempt.state.protocol is CommitProtocol.READ_ONLY
     clock = gateway.clock
@@ -63,11 +61,10 @@ def try_yield(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> bool:
     else:
         clock.observe(read_ts)
         lease.pin(read_ts)
-    attempt.yield_ts = read_ts
-    attempt.yield_key = key
     if attempt.waits.pending_request:  # The release also ends the wait of this request.
         attempt.footprint.add_stray(attempt.waits.pending_key)
-    attempt.yield_validation = gateway.spawn(_validate_and_release(gateway, attempt), "yield")
+    validation = gateway.spawn(_validate_and_release(gateway, attempt), "yield")
+    attempt.yielding.become_snapshot(read_ts, key, validation)
     return True
 
 
@@ -76,18 +73,20 @@ async def _validate_and_release(gateway: Gateway, attempt: Attempt) -> None:
         attempt.check_not_wounded()
         await validate(gateway, attempt)
     except TxndbError as error:
-        attempt.fail(f"its reads could not be validated when it yielded: {error.message}", attempt.yield_key)
+        attempt.fail(
+            f"its reads could not be validated when it yielded: {error.message}", attempt.yielding.key
+        )
     gateway.spawn(held_locks.release_and_unregister(gateway, attempt), "release")
 
 
 async def validate(gateway: Gateway, attempt: Attempt) -> None:
     """Ensure that everything the attempt has read is still true at its snapshot's timestamp (rule M4)."""
-    await held_locks.validate_reads(gateway.sender, attempt, attempt.yield_ts)
+    await held_locks.validate_reads(gateway.sender, attempt, attempt.yielding.read_ts)
 
 
 async def wait_until_valid(attempt: Attempt) -> None:
     """Wait until the reads of an attempt that yields are validated. Raise `RetryError` if they are not valid."""
-    validation = attempt.yield_validation
+    validation = attempt.yielding.validation
     assert validation is not None
     if not validation.done():
         await asyncio.wait([validation])  # A canceled statement must not cancel the validation.
@@ -106,8 +105,8 @@ async def read_again(
 
 async def _release_late_grant(gateway: Gateway, attempt: Attempt, key: bytes) -> None:
     """Release the lock of a request that may have reached its range after the attempt's other locks were released."""
-    assert attempt.yield_validation is not None
-    await asyncio.wait([attempt.yield_validation])
+    assert attempt.yielding.validation is not None
+    await asyncio.wait([attempt.yielding.validation])
     with suppress(UnavailableError):
         await gateway.sender.send(key, api.Release(attempt.meta, NO_TOKEN, key), gateway.sender.deadline_us())
 
@@ -128,11 +127,11 @@ async def read(gateway: Gateway, attempt: Attempt, key: bytes, request: api.Lock
 def as_snapshot_read(attempt: Attempt, request: api.LockingRequest) -> api.SnapshotGet | api.SnapshotScan:
     """Translate a locking read. Its mode does not matter, since plain reads may lock exclusively too (`upgrades`)."""
     if isinstance(request, api.Get) and request.want_values:
-        return api.SnapshotGet(attempt.yield_ts, request.keys)
+        return api.SnapshotGet(attempt.yielding.read_ts, request.keys)
     if not isinstance(request, api.Scan):
         raise attempt.fail_after_yield()
     return api.SnapshotScan(
-        at=attempt.yield_ts,
+        at=attempt.yielding.read_ts,
         start=request.start,
         end=request.end,
         limit=request.limit,
@@ -147,6 +146,6 @@ async def commit(attempt: Attempt) -> Timestamp:
     await wait_until_valid(attempt)
     if attempt.buffer.has_writes or attempt.buffer.expected_absent:
         raise attempt.fail_after_yield()
-    attempt.check_catalog_lease(attempt.yield_ts)
+    attempt.check_catalog_lease(attempt.yielding.read_ts)
     attempt.state.enter(Phase.COMMITTED, CommitProtocol.READ_ONLY)
     return Timestamp(0)
