@@ -81,7 +81,7 @@ ALIASES: Final = {
     "txndb.sql.executor.index_values": "txndb.sql.executor.indexes.index_values",
     "txndb.sql.executor.inverted": "txndb.sql.executor.indexes.inverted",
     "txndb.sql.executor.lookahead": "txndb.sql.executor.constraints.lookahead",
-    "txndb.sql.executor.memory": "txndb.sql.executor.spill.files",
+    "txndb.sql.executor.memory": "txndb.sql.executor.spill.accounts",
     "txndb.sql.executor.nearest": "txndb.sql.executor.indexes.nearest",
     "txndb.sql.executor.pending_checks": "txndb.sql.executor.constraints.pending_checks",
     "txndb.sql.executor.published_writes": "txndb.sql.executor.writes.published_writes",

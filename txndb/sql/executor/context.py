@@ -12,7 +12,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.spill.files import LastingAccount, MemoryAccount
+from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.spill.stores import RowStore

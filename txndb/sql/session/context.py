@@ -25,7 +25,7 @@ from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences.functions import SequenceState
-from txndb.sql.executor.spill.files import LastingAccount
+from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan

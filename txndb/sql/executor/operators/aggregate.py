@@ -19,7 +19,7 @@ from txndb.sql.executor.scans.accumulate import CellAggregate, initial_source, k
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.scans.pushdown import read_groups
 from txndb.sql.executor.scans.scan_spec import Program
-from txndb.sql.executor.spill.files import MemoryAccount, Partitions
+from txndb.sql.executor.spill.accounts import MemoryAccount, Partitions
 from txndb.sql.executor.spill.sizes import in_batches, rows_bytes, value_bytes
 from txndb.sql.functions.definition import identity
 from txndb.sql.plan import physical as ph

@@ -12,7 +12,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.spill.files import LastingAccount, MemoryAccount
+from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes, value_bytes
 from txndb.sql.executor.spill.stores import RowStore, ValueSet
 from txndb.sql.large_values import tracked

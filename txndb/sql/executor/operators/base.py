@@ -17,7 +17,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.spill.files import PinnedRows
+from txndb.sql.executor.spill.accounts import PinnedRows
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, in_batches, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.types import EvalContext

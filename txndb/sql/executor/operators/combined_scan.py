@@ -10,7 +10,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, SpanScan
 from txndb.sql.executor.operators.sort import INPUT_ORDER, KEY_BYTES, in_order
-from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.accounts import MemoryAccount
 
 
 class Combination(Struct, eq=False):

@@ -16,7 +16,7 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
-from txndb.sql.executor.spill.files import MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount, Ref
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 
 

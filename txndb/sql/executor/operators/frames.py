@@ -15,7 +15,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS
-from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import in_batches
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.plan.expr import Frame

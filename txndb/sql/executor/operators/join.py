@@ -19,7 +19,7 @@ from txndb.sql.executor.operators.partitioned import (
     positioned,
 )
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
-from txndb.sql.executor.spill.files import MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount, Ref
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore, pieces_of
 from txndb.sql.plan.logical import JoinKind

@@ -19,7 +19,7 @@ from txndb.sql.executor.operators.base import Operator, Rows, StoredRows
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.sort import Order, Sort
 from txndb.sql.executor.scans.accumulate import CellAggregate
-from txndb.sql.executor.spill.files import Partitions
+from txndb.sql.executor.spill.accounts import Partitions
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes, short_key
 from txndb.sql.executor.spill.stores import RowStore
 

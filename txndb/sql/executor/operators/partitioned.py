@@ -14,7 +14,7 @@ from typing import Any
 from txndb.sql.executor.codegen import Batch, Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.sort import INPUT_ORDER, Keys, merged, written
-from txndb.sql.executor.spill.files import MemoryAccount, Partitions, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount, Partitions, Ref
 
 Entries = list[tuple[int, Any, Any]]
 """The position, key and row of some input rows."""

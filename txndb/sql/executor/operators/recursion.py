@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.stores import RowStore, ValueSet, pieces_of
 
 

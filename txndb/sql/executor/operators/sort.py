@@ -22,7 +22,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.spill.files import PART_ROWS, MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import PART_ROWS, MemoryAccount, Ref
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import Reversed

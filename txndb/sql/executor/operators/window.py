@@ -32,7 +32,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checked, frames
 from txndb.sql.executor.scans.accumulate import builds_value
-from txndb.sql.executor.spill.files import MemoryAccount
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import in_batches, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore, pieces_of
 from txndb.sql.large_values import check_room

@@ -13,7 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
-from txndb.sql.executor.spill.files import LastingAccount, Ref, spilled_by_reference
+from txndb.sql.executor.spill.accounts import LastingAccount, Ref, spilled_by_reference
 
 T = TypeVar("T")
 

@@ -16,7 +16,13 @@ from typing import Any, Final
 
 from txndb.memory.budget import MemoryBudget
 from txndb.sql.bridge import yield_point
-from txndb.sql.executor.spill.files import PART_ROWS, AccountShare, MemoryAccount, Ref, spilled_by_reference
+from txndb.sql.executor.spill.accounts import (
+    PART_ROWS,
+    AccountShare,
+    MemoryAccount,
+    Ref,
+    spilled_by_reference,
+)
 from txndb.sql.executor.spill.sizes import (
     BATCH_BYTES,
     HASH_ENTRY_BYTES,

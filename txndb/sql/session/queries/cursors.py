@@ -29,7 +29,7 @@ from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.spill.files import LastingAccount, PinnedRows
+from txndb.sql.executor.spill.accounts import LastingAccount, PinnedRows
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result

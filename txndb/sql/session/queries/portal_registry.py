@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from txndb.sql.executor.spill.files import LastingAccount
+from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor

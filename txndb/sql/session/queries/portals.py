@@ -20,7 +20,7 @@ from txndb.errors import SqlError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.spill.files import PART_ROWS, LastingAccount
+from txndb.sql.executor.spill.accounts import PART_ROWS, LastingAccount
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore, as_list
 from txndb.sql.session.api import ColumnInfo, Result
