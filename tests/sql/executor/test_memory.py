@@ -14,7 +14,7 @@ from txndb.memory.budget import MemoryBudget, MemoryKind, MemoryScratch, Scratch
 from txndb.resources.limits import NodeLimits
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import sort
-from txndb.sql.executor.spill import files as memory
+from txndb.sql.executor.spill import accounts as memory
 
 SERIES = "generate_series(1, 9000) g"
 QUERIES = (

@@ -22,7 +22,7 @@ from txndb.sql.catalog.store import load_catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import lookup_join, pairing
-from txndb.sql.executor.spill import files as memory
+from txndb.sql.executor.spill import accounts as memory
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Param
 from txndb.sql.plan.logical import JoinKind, SortItem

@@ -16,7 +16,7 @@ from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import sort
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.spill import files as memory
+from txndb.sql.executor.spill import accounts as memory
 from txndb.sql.types import EvalContext
 
 SORT_ORDERS = [(descending, nulls_first) for descending in (False, True) for nulls_first in (False, True)]

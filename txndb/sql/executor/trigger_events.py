@@ -6,7 +6,7 @@ from sys import getsizeof
 from typing import NamedTuple
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
-from txndb.sql.executor.spill.accounts import spilled_by_reference
+from txndb.sql.executor.spill.pickling import spilled_by_reference
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.types.nested.records import Record

@@ -3,7 +3,7 @@
 Each write has the *epoch* of the savepoint under which it was made. Epochs increase, so a savepoint sees exactly the
 writes with an epoch below its own. A key may have one version for each epoch, and they are stored oldest first.
 
-Only the first and the last key of each block stay in memory. The file is never synced, because recovery never reads it.
+Only the first and the last key of each block stay in memory.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ from zlib import crc32
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.memory.blocks import BlockFile, BlockRef
 from txndb.memory.budget import Scratch
 from txndb.txn.buffer.memtable import Writes, bytes_of
 
@@ -59,12 +58,6 @@ class Versions(NamedTuple):
         return [pair for pair, epoch in zip(pairs, self.epochs, strict=True) if epoch < epoch_limit]
 
 
-class _Block(NamedTuple):
-    offset: int
-    size_bytes: int
-    checksum: int
-
-
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Versions).decode
 
@@ -89,12 +82,12 @@ class SortedRun:
         self.index_bytes = 0
         """The memory that describes the blocks."""
         self.filter_bytes = 0
-        self._scratch = scratch
+        self._file: BlockFile[Versions] = BlockFile(scratch, _encode, _decode)
         self._sizes_by_epoch: dict[int, tuple[int, int]] = {}
         """The keys that each epoch adds to the earlier ones, and its bytes."""
         self._first_keys: list[bytes] = []
         self._last_keys: list[bytes] = []
-        self._blocks: list[_Block] = []
+        self._blocks: list[BlockRef] = []
         self._filters: dict[int, bytes] = {}
         """The fingerprints of the keys of each block that a look-up has read."""
         self._last_read: tuple[int, Versions] | None = None
@@ -144,8 +137,7 @@ class SortedRun:
             self._write(versions.between(0, len(keys) // 2))
             self._write(versions.between(len(keys) // 2, len(keys)))
             return
-        data = _encode(versions)
-        self._blocks.append(_Block(self._scratch.write_now(data), len(data), crc32(data)))
+        self._blocks.append(self._file.write_now(versions))
         self._first_keys.append(keys[0])
         self._last_keys.append(keys[-1])
         self.index_bytes += BLOCK_MEMORY_BYTES + len(keys[0]) + len(keys[-1])
@@ -160,22 +152,16 @@ class SortedRun:
         self.highest_epoch = max(self._sizes_by_epoch, default=0)
 
     def close(self) -> None:
-        self._scratch.close()
+        self._file.close()
 
     # --- reading
 
     def _read(self, number: int) -> Versions:
         if self._last_read is not None and self._last_read[0] == number:
             return self._last_read[1]
-        offset, size_bytes, checksum = self._blocks[number]
-        data = self._scratch.read_now(offset, size_bytes)
-        if crc32(data) != checksum:
-            raise sql_error(
-                SqlState.DATA_CORRUPTED,
-                f"a temporary file with the transaction's writes has a wrong checksum at offset {offset}",
-            )
-        versions = _decode(data)
-        if size_bytes <= 2 * BLOCK_BYTES_MAX:
+        block = self._blocks[number]
+        versions = self._file.read_now(block)
+        if block.size_bytes <= 2 * BLOCK_BYTES_MAX:
             self._last_read = (number, versions)
         return versions
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any
 
+from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -16,7 +17,7 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
-from txndb.sql.executor.spill.accounts import MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 
 
@@ -65,7 +66,7 @@ async def _by_partition(
         yield piece
 
 
-async def _first(x: ExecContext, hold: MemoryAccount, refs: list[Ref], level: int) -> Positioned:
+async def _first(x: ExecContext, hold: MemoryAccount, refs: list[BlockRef], level: int) -> Positioned:
     """Yield the first row of each key of one partition."""
     seen: set[Any] = set()
     batches = hold.read_all(refs)

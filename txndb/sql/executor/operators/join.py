@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from itertools import repeat
 from typing import Any, Final
 
+from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -19,7 +20,7 @@ from txndb.sql.executor.operators.partitioned import (
     positioned,
 )
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
-from txndb.sql.executor.spill.accounts import MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore, pieces_of
 from txndb.sql.plan.logical import JoinKind
@@ -136,14 +137,14 @@ class _SpilledJoin:
 
     async def _divide(
         self, batches: AsyncIterator[Entries], level: int, *, keeps_nulls: bool
-    ) -> list[list[Ref]]:
+    ) -> list[list[BlockRef]]:
         wanted = (
             [entry for entry in entries if keeps_nulls or entry[1] is not None] async for entries in batches
         )
         return await divide(self._x, self._hold, wanted, level)
 
     async def _partition(
-        self, lefts: list[Ref], rights: list[Ref], level: int, *, is_divisible: bool
+        self, lefts: list[BlockRef], rights: list[BlockRef], level: int, *, is_divisible: bool
     ) -> Positioned:
         hold = self._hold
         if (blocks := await self._load(rights)) is not None:
@@ -156,7 +157,7 @@ class _SpilledJoin:
             yield piece
         hold.clear()
 
-    async def _load(self, refs: list[Ref]) -> list[Entries] | None:
+    async def _load(self, refs: list[BlockRef]) -> list[Entries] | None:
         """Read a partition, or return None if it does not fit in memory."""
         blocks = []
         for ref in refs:
@@ -166,7 +167,7 @@ class _SpilledJoin:
                 return None
         return blocks
 
-    async def _by_hash(self, lefts: list[Ref], blocks: list[Entries]) -> Positioned:
+    async def _by_hash(self, lefts: list[BlockRef], blocks: list[Entries]) -> Positioned:
         table = HashTable()
         marks = self._pairing.new_marks()
         for block in blocks:
@@ -188,7 +189,7 @@ class _SpilledJoin:
             for block in blocks:
                 yield positioned(await self._rest(block, marks))
 
-    async def _by_loop(self, lefts: list[Ref], rights: list[Ref]) -> Positioned:
+    async def _by_loop(self, lefts: list[BlockRef], rights: list[BlockRef]) -> Positioned:
         hold = self._hold
         marks = self._pairing.new_marks()
         matched = _MatchedRows()

@@ -11,10 +11,11 @@ from itertools import count
 from operator import itemgetter
 from typing import Any
 
+from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch, Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.sort import INPUT_ORDER, Keys, merged, written
-from txndb.sql.executor.spill.accounts import MemoryAccount, Partitions, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount, Partitions
 
 Entries = list[tuple[int, Any, Any]]
 """The position, key and row of some input rows."""
@@ -32,7 +33,7 @@ async def entries_of(x: ExecContext, batches: AsyncIterator[Rows], key: Batch) -
 
 async def divide(
     x: ExecContext, hold: MemoryAccount, batches: AsyncIterator[Entries], level: int
-) -> list[list[Ref]]:
+) -> list[list[BlockRef]]:
     """Spill entries, and return the blocks of each partition. Each `level` uses another hash function."""
     partitions = Partitions(hold, level)
     async for entries in batches:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
+from txndb.memory.blocks import BlockRef
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -17,7 +18,7 @@ from txndb.sql.executor.operators.partitioned import (
     in_input_order,
     positioned,
 )
-from txndb.sql.executor.spill.accounts import MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import MemoryAccount
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
 
@@ -88,7 +89,7 @@ class SetOperation(Operator):
             yield piece
 
     async def _partition(
-        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], level: int
+        self, x: ExecContext, hold: MemoryAccount, lefts: list[BlockRef], rights: list[BlockRef], level: int
     ) -> Positioned:
         """Yield the result rows of one hash partition."""
         counts = await self._counts(x, hold, lefts, rights, may_give_up=level < LEVELS_MAX)
@@ -105,7 +106,13 @@ class SetOperation(Operator):
         hold.clear()
 
     async def _counts(
-        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], *, may_give_up: bool
+        self,
+        x: ExecContext,
+        hold: MemoryAccount,
+        lefts: list[BlockRef],
+        rights: list[BlockRef],
+        *,
+        may_give_up: bool,
     ) -> Counter[Any] | None:
         """Count the right rows of each left key, or return None if the keys do not fit in memory."""
         counts = Counter[Any]()

@@ -18,11 +18,12 @@ from heapq import nlargest, nsmallest
 from itertools import pairwise
 from typing import Any, Final
 
+from txndb.memory.blocks import BlockRef
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.spill.accounts import PART_ROWS, MemoryAccount, Ref
+from txndb.sql.executor.spill.accounts import PART_ROWS, MemoryAccount
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import Reversed
@@ -163,7 +164,7 @@ class Run:
     __slots__ = ("at", "block_bytes", "hold", "keys", "refs", "rows")
 
     def __init__(
-        self, keys: Keys, rows: Rows, hold: MemoryAccount | None = None, refs: list[Ref] | None = None
+        self, keys: Keys, rows: Rows, hold: MemoryAccount | None = None, refs: list[BlockRef] | None = None
     ) -> None:
         self.keys = keys
         self.rows = rows

@@ -2,26 +2,17 @@
 
 Each operator counts its rows, roughly, in a `MemoryAccount`. If its statement or the whole node exceeds its share, the
 operator continues in a scratch file, which is deleted when it ends.
-
-Values are pickled, because only this process ever reads the file. Each block ends with a checksum.
 """
 
 from __future__ import annotations
 
-import builtins
-import copyreg
-import pickle
-from collections.abc import AsyncIterator, Iterable
-from io import BytesIO
-from typing import Any, Final, NoReturn, TypeVar
-from zlib import crc32
+from collections.abc import AsyncIterator, Awaitable, Iterable
+from typing import Any, Final
 
-from txndb.errors import InternalError, sql_error
-from txndb.errors.sqlstate import SqlState
-from txndb.memory.budget import MemoryBudget, Reservation, Scratch
+from txndb.memory.blocks import BlockFile, BlockRef
+from txndb.memory.budget import MemoryBudget, Reservation
+from txndb.sql.executor.spill.pickling import RowCodec
 from txndb.sql.executor.spill.sizes import rows_bytes, stable_hash, value_bytes
-
-C = TypeVar("C", bound=type)
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
 """An operator that holds less than this does not spill, unless the statement's share is itself that small."""
@@ -30,45 +21,16 @@ PART_ROWS: Final = 1024
 """At most this many rows are written or read at once, which takes a millisecond or two."""
 BLOCK_BYTES: Final = 256 * 1024
 BLOCK_GROWTH_BYTES: Final = 32
-CHECKSUM_BYTES: Final = 4
-
-Ref = tuple[int, int]
-"""The offset and length of a block in a scratch file."""
-
-_BY_REFERENCE: Final[list[type]] = []
-
-
-def spilled_by_reference(container: C) -> C:
-    """Mark a class whose instances stay in memory when a row that has one is spilled, such as those with a file."""
-    _BY_REFERENCE.append(container)
-    return container
-
-
-def _referenced(identity: int) -> NoReturn:
-    """Stands for such an instance in a pickle. `_Unpickler` replaces this function."""
-    raise InternalError(
-        f"a spilled row refers to in-memory object {identity}, but "
-        "was read without the memory account that holds it"
-    )
-
-
-class _Unpickler(pickle.Unpickler):
-    referenced: dict[int, object]
-
-    def find_class(self, module: str, name: str) -> Any:
-        target = super().find_class(module, name)
-        return self.referenced.__getitem__ if target is _referenced else target
 
 
 class MemoryAccount:
     """The memory and the scratch file of one operator, from its first row to its end."""
 
-    __slots__ = ("_block_count", "_pinned_bytes", "_referenced", "_scratch", "_usage", "bytes", "clear_count")
+    __slots__ = ("_block_count", "_file", "_pinned_bytes", "_usage", "bytes", "clear_count")
 
     def __init__(self, usage: Reservation) -> None:
         self._usage = usage
-        self._scratch: Scratch | None = None
-        self._referenced: dict[int, object] = {}
+        self._file: BlockFile[Any] | None = None
         self._pinned_bytes = 0
         self._block_count = 0
         self.bytes = 0
@@ -107,57 +69,35 @@ class MemoryAccount:
         if self._pinned_bytes:
             self.pin(-self._pinned_bytes)
 
-    async def write(self, rows: Any) -> Ref:
+    def write(self, rows: Any) -> Awaitable[BlockRef]:
         """Append rows to the operator's scratch file."""
-        data = self._encode(rows)
-        return await self._file().write(data), len(data)
+        return self._file_for_block().write(rows)
 
-    def write_now(self, rows: Any) -> Ref:
+    def write_now(self, rows: Any) -> BlockRef:
         """Like `write`, for synchronous code."""
-        data = self._encode(rows)
-        return self._file().write_now(data), len(data)
+        return self._file_for_block().write_now(rows)
 
-    async def read(self, ref: Ref) -> Any:
+    def read(self, ref: BlockRef) -> Awaitable[Any]:
         """Read rows that `write` stored."""
-        assert self._scratch is not None
-        return self._decode(await self._scratch.read(*ref))
+        assert self._file is not None
+        return self._file.read(ref)
 
-    def read_now(self, ref: Ref) -> Any:
+    def read_now(self, ref: BlockRef) -> Any:
         """Like `read`, for synchronous code."""
-        assert self._scratch is not None
-        return self._decode(self._scratch.read_now(*ref))
+        assert self._file is not None
+        return self._file.read_now(ref)
 
-    async def read_all(self, refs: list[Ref]) -> AsyncIterator[Any]:
+    async def read_all(self, refs: list[BlockRef]) -> AsyncIterator[Any]:
         """Read blocks one after the other."""
         for ref in refs:
             yield await self.read(ref)
 
-    def _file(self) -> Scratch:
-        if self._scratch is None:
-            self._scratch = self._usage.budget.open_scratch()
-        return self._scratch
-
-    def _encode(self, rows: Any) -> builtins.bytes:
+    def _file_for_block(self) -> BlockFile[Any]:
         self._block_count += 1
-        output = BytesIO()
-        pickler = pickle.Pickler(output, 5)
-        pickler.dispatch_table = copyreg.dispatch_table | dict.fromkeys(_BY_REFERENCE, self._refer_to)
-        pickler.dump(rows)
-        output.write(crc32(output.getbuffer()).to_bytes(CHECKSUM_BYTES))
-        return output.getvalue()
-
-    def _refer_to(self, container: object) -> Any:
-        self._referenced[id(container)] = container
-        return _referenced, (id(container),)
-
-    def _decode(self, data: builtins.bytes) -> Any:
-        if crc32(memoryview(data)[:-CHECKSUM_BYTES]).to_bytes(CHECKSUM_BYTES) != data[-CHECKSUM_BYTES:]:
-            raise sql_error(SqlState.DATA_CORRUPTED, "a block of a temporary file has a wrong checksum")
-        if not self._referenced:
-            return pickle.loads(data)
-        unpickler = _Unpickler(BytesIO(data))
-        unpickler.referenced = self._referenced
-        return unpickler.load()
+        if self._file is None:
+            codec = RowCodec()
+            self._file = BlockFile(self._usage.budget.open_scratch(), codec.encode, codec.decode)
+        return self._file
 
     def __enter__(self) -> MemoryAccount:
         return self
@@ -168,10 +108,9 @@ class MemoryAccount:
     def close(self) -> None:
         """Release the counted bytes and the scratch file. The account may be used again."""
         self.clear()
-        if self._scratch is not None:
-            self._scratch.close()
-            self._scratch = None
-            self._referenced.clear()
+        if self._file is not None:
+            self._file.close()
+            self._file = None
 
 
 class LastingAccount(MemoryAccount):
@@ -233,7 +172,7 @@ class Partitions:
         self._block_bytes = hold.block_bytes // 2
         self._open: list[list[Any]] = [[] for _ in range(PARTITIONS)]
         self._bytes = [0] * PARTITIONS
-        self.refs: list[list[Ref]] = [[] for _ in range(PARTITIONS)]
+        self.refs: list[list[BlockRef]] = [[] for _ in range(PARTITIONS)]
 
     async def add(self, key: Any, row: Any) -> None:
         """Add a row to the partition of its key."""

@@ -11,9 +11,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from txndb.memory.blocks import BlockRef
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
-from txndb.sql.executor.spill.accounts import LastingAccount, Ref, spilled_by_reference
+from txndb.sql.executor.spill.accounts import LastingAccount
+from txndb.sql.executor.spill.pickling import spilled_by_reference
 
 T = TypeVar("T")
 
@@ -25,7 +27,7 @@ class _Chunk(NamedTuple):
     """Items in the scratch file."""
 
     first_position: int
-    ref: Ref
+    ref: BlockRef
 
 
 spilled_by_reference(TableDesc)

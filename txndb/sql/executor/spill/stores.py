@@ -14,15 +14,11 @@ from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
 
+from txndb.memory.blocks import BlockRef
 from txndb.memory.budget import MemoryBudget
 from txndb.sql.bridge import yield_point
-from txndb.sql.executor.spill.accounts import (
-    PART_ROWS,
-    AccountShare,
-    MemoryAccount,
-    Ref,
-    spilled_by_reference,
-)
+from txndb.sql.executor.spill.accounts import PART_ROWS, AccountShare, MemoryAccount
+from txndb.sql.executor.spill.pickling import spilled_by_reference
 from txndb.sql.executor.spill.sizes import (
     BATCH_BYTES,
     HASH_ENTRY_BYTES,
@@ -55,7 +51,7 @@ class RowStore(Sequence[Any]):
         self.account = account
         self.rows: list[Any] = []
         """The rows after those in the file, which are all rows unless `refs` has any."""
-        self.refs: list[Ref] = []
+        self.refs: list[BlockRef] = []
         self._share = AccountShare(account)
         self._starts = [0]
         """The index of the first row of each block in the file, and then that of `rows[0]`."""
@@ -119,7 +115,10 @@ class RowStore(Sequence[Any]):
         block = cache.pop(number, None)
         if block is None:
             yield_point(BLOCK_READ_STEPS)
-            while len(cache) >= CACHED_BLOCKS or sum(self.refs[cached][1] for cached in cache) > CACHED_BYTES:
+            while (
+                len(cache) >= CACHED_BLOCKS
+                or sum(self.refs[cached].size_bytes for cached in cache) > CACHED_BYTES
+            ):
                 del cache[next(iter(cache))]
             block = self.account.read_now(self.refs[number])
         cache[number] = block
@@ -206,8 +205,8 @@ class _HashRun:
         """How often the keys have been merged."""
         self._account = account
         self._first_hashes = array("q")
-        self._offsets = array("q")
-        self._sizes = array("q")
+        self._refs = array("q")
+        """The fields of the buckets' references, one after the other, which takes less memory than a list."""
         bucket: list[Any] = []
         size = 0
         for key in keys:
@@ -221,20 +220,22 @@ class _HashRun:
         self._write(bucket)
 
     def _write(self, bucket: list[Any]) -> None:
-        offset, size = self._account.write_now(bucket)
+        self._refs.extend(self._account.write_now(bucket))
         self._first_hashes.append(stable_hash(bucket[0]))
-        self._offsets.append(offset)
-        self._sizes.append(size)
         yield_point(len(bucket))
+
+    def _read(self, number: int) -> Any:
+        width = len(BlockRef._fields)
+        return self._account.read_now(BlockRef(*self._refs[number * width : (number + 1) * width]))
 
     def has(self, key: Any, key_hash: int) -> bool:
         number = bisect_right(self._first_hashes, key_hash) - 1
-        return number >= 0 and key in self._account.read_now((self._offsets[number], self._sizes[number]))
+        return number >= 0 and key in self._read(number)
 
     def __iter__(self) -> Iterator[Any]:
-        for ref in zip(self._offsets, self._sizes, strict=True):
+        for number in range(len(self._first_hashes)):
             yield_point(BUCKET_KEYS)
-            yield from self._account.read_now(ref)
+            yield from self._read(number)
 
 
 @spilled_by_reference
