@@ -42,7 +42,7 @@ def test_phrases_used_to_classify_violations_still_occur_in_the_source_code() ->
 
 def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:
     variants = [variant for found in BROKEN.values() for variant in found]
-    assert [variant for variant in variants if variant.name not in vars(variant.owner)] == []
+    assert [variant for variant in variants if variant.get() is variant.value] == []
 
 
 def test_production_code_does_not_mention_canaries() -> None:

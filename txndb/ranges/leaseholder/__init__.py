@@ -6,24 +6,26 @@ Raft proposals and the values in `txndb.ranges.outputs`. `txndb.ranges.replica` 
 A request is answered at once, proposed, or parked. A proposed request is answered after its log entry has applied. A
 parked request is dispatched again from its beginning when its wait ends, so every check is repeated after every wait.
 
-`core.Leaseholder` checks the lease and passes each request to one of these modules:
+`core.Leaseholder` checks the lease, and passes each request through the table in `dispatch` to a function in one of
+these modules:
 
 | Module | Requests |
 |---|---|
-| `locking_reads` | the reads of read-write transactions, and their validation |
+| `locking_reads` | the reads of read-write transactions, their validation, and the release of their locks |
+| `prefetching` | the locks and reads that a statement requests before it writes |
 | `snapshot_reads` | reads at a timestamp, which take no locks |
 | `commits` | one-phase commits and prepares, with the help of `commit_locks` |
 | `outcomes` | decisions, recovery and fences, which record whether a transaction committed |
 | `resolution` | requests that make prepared writes visible, or drop them |
 | `ingest` | bulk writes that bypass the commit protocol |
 | `splits`, `merges` | changes of the range's boundaries |
-| `closed_timestamps` | requests to let followers serve historical reads |
 
-They share the following parts, each of which owns one kind of state:
+These functions keep no state. They are given the leaseholder's `Parts`, each of which owns one kind of state:
 
 | Module | State |
 |---|---|
 | `timestamps` | `read_ts`, and every comparison of a timestamp with the clock |
+| `closed_timestamps` | how long timestamps are closed, so that followers can serve historical reads |
 | `commit_wait` | the commits that have applied, but must not be visible yet |
 | `locking` | the requests that wait for locks |
 | `waits` | all other parked requests |

@@ -14,7 +14,6 @@ from txndb.ranges.command import CloseCommand
 from txndb.ranges.leaseholder.proposals import Leadership
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.leaseholder.timestamps import Timestamps
-from txndb.ranges.outputs import Handle
 from txndb.ranges.state import RangeState
 
 CLOSING_US: Final = 30_000_000
@@ -42,7 +41,7 @@ class ClosedTimestamps:
         self._may_change = may_change
         self._requested_until_us = 0
 
-    def on_close(self, request: api.Close, handle: Handle) -> Reply:
+    def on_close(self) -> Reply:
         now_us = self._time.monotonic_us()
         was_idle = self._requested_until_us < now_us
         self._requested_until_us = now_us + CLOSING_US

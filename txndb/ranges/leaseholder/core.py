@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar, cast
+from typing import Final
 
 from txndb.clock import Clock
 from txndb.errors import InternalError, TxndbError, UnavailableError
@@ -24,23 +24,15 @@ from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.handover import encode_handover
-from txndb.ranges.in_doubt import find_in_doubt
-from txndb.ranges.leaseholder import liveness, takeover
+from txndb.ranges.leaseholder import commits, liveness, splits, takeover
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
 from txndb.ranges.leaseholder.commit_wait import CommitWait
-from txndb.ranges.leaseholder.commits import Commits
-from txndb.ranges.leaseholder.ingest import Ingestion
+from txndb.ranges.leaseholder.dispatch import COMPLETIONS, HANDLERS, acknowledge
 from txndb.ranges.leaseholder.locking import Locking
-from txndb.ranges.leaseholder.locking_reads import LockingReads
-from txndb.ranges.leaseholder.merges import Merges
-from txndb.ranges.leaseholder.outcomes import Outcomes
-from txndb.ranges.leaseholder.prefetching import Prefetching
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Leadership, Proposal, Proposals
-from txndb.ranges.leaseholder.replies import DEFERRED, Reply, respond
-from txndb.ranges.leaseholder.resolution import Resolution
-from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
-from txndb.ranges.leaseholder.splits import Splits
+from txndb.ranges.leaseholder.replies import DEFERRED, respond
 from txndb.ranges.leaseholder.throttle import WriteThrottle
 from txndb.ranges.leaseholder.timestamps import CLOCK_POLL_US, CLOCK_WAIT_MAX_US, Timestamps
 from txndb.ranges.leaseholder.waits import LEASE_POLL_US, Parked, Waits
@@ -57,9 +49,6 @@ REDISPATCH_US_MAX: Final = 20_000
 """The longest time spent on resuming waiting requests before other work gets a turn."""
 LONG_US: Final = 3_000_000
 """The age from which a transaction that holds span locks counts as long-running (`has_long_transaction`)."""
-
-_RequestT = TypeVar("_RequestT", bound=api.Request)
-_Handler = Callable[[api.Request, Handle], Reply]
 
 
 class Phase(enum.Enum):
@@ -103,7 +92,6 @@ class Leaseholder:
         self.meter = Meter(clock.source.monotonic_us())
         self._leadership = leadership
         self._out = out
-        self._pacer = pacer or ResolvePacer()
         self._reader = ReplicaReader(state, clock, compile_program, lru if lru is not None else PageLru())
         self._enter(Phase.STARTING)
 
@@ -114,7 +102,6 @@ class Leaseholder:
         self._throttle = WriteThrottle(clock.source, self._waits)
         self._locking = Locking(
             locks=self.locks,
-            boundaries=self._boundaries,
             waits=self._waits,
             time=self.clock.source,
             out=out,
@@ -122,153 +109,32 @@ class Leaseholder:
             contention=contention or ContentionLog(clock.source),
         )
         self._commit_wait = CommitWait(self._timestamps, self._locking, out)
-
-        self._handlers: dict[type, _Handler] = {}
-        self._create_write_handlers()
-        self._create_read_handlers()
-        self._create_range_handlers()
-
-    # -- the parts that handle requests ----------------------------------------------------------------------
-
-    def _route(self, kind: type[_RequestT], handler: Callable[[_RequestT, Handle], Reply]) -> None:
-        self._handlers[kind] = cast(_Handler, handler)
-
-    def _create_write_handlers(self) -> None:
-        outcomes = Outcomes(
-            state=self.state,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            waits=self._waits,
-            proposals=self._proposals,
-            commit_wait=self._commit_wait,
-        )
-        self._route(api.Decide, outcomes.on_decide)
-        self._route(api.Recover, outcomes.on_recover)
-        self._route(api.Fence, outcomes.on_fence)
-        self._route(api.Forget, outcomes.on_forget)
-        self._route(api.ForgetMany, outcomes.on_forget_many)
-
-        self._commits = Commits(
-            state=self.state,
-            leadership=self._leadership,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            waits=self._waits,
-            proposals=self._proposals,
-            throttle=self._throttle,
-            outcomes=outcomes,
-        )
-        self._route(api.OnePhase, self._commits.on_one_phase)
-        self._route(api.Prepare, self._commits.on_prepare)
-        self._route(api.FixBound, self._commits.on_fix_bound)
-
-        self._resolution = Resolution(
-            state=self.state,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            waits=self._waits,
-            proposals=self._proposals,
-            commit_wait=self._commit_wait,
-            pacer=self._pacer,
-            time=self.clock.source,
-        )
-        self._route(api.Resolve, self._resolution.on_resolve)
-        self._route(api.Settle, self._resolution.on_settle)
-
-        ingestion = Ingestion(
-            state=self.state,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            waits=self._waits,
-            proposals=self._proposals,
-            throttle=self._throttle,
-        )
-        self._route(api.Ingest, ingestion.on_ingest)
-
-    def _create_read_handlers(self) -> None:
-        snapshot_reads = SnapshotReads(
-            state=self.state,
-            reader=self._reader,
-            locks=self.locks,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            waits=self._waits,
-            resolution=self._resolution,
-        )
-        self._route(api.SnapshotGet, snapshot_reads.on_get)
-        self._route(api.SnapshotScan, snapshot_reads.on_scan)
-        self._route(api.ReadIndex, snapshot_reads.on_read_index)
-        self._route(api.ReadChanges, snapshot_reads.on_read_changes)
-
-        locking_reads = LockingReads(
-            snapshot_reads=snapshot_reads,
-            state=self.state,
-            reader=self._reader,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-        )
-        self._route(api.Get, locking_reads.on_get)
-        self._route(api.Scan, locking_reads.on_scan)
-        self._route(api.LockSpan, locking_reads.on_lock_span)
-        self._route(api.Escalate, locking_reads.on_escalate)
-        self._route(api.Validate, locking_reads.on_validate)
-        self._route(api.Release, self._locking.on_release)
-        self._route(api.DowngradeLocks, self._locking.on_downgrade_locks)
-        self._route(api.TransferLocks, self._locking.on_transfer_locks)
-
-        prefetching = Prefetching(
-            reader=self._reader,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-        )
-        self._route(api.Prefetch, prefetching.on_prefetch)
-
-    def _create_range_handlers(self) -> None:
-        merges = Merges(
-            state=self.state,
-            boundaries=self._boundaries,
-            timestamps=self._timestamps,
-            proposals=self._proposals,
-            is_at_rest=self.is_at_rest,
-        )
-        self._route(api.SetMergeable, merges.on_set_mergeable)
-        self._route(api.Freeze, merges.on_freeze)
-        self._route(api.Merge, merges.on_merge)
-
-        self._splits = Splits(
-            state=self.state,
-            locks=self.locks,
-            locking=self._locking,
-            boundaries=self._boundaries,
-            waits=self._waits,
-            proposals=self._proposals,
-            merges=merges,
-        )
-        self._route(api.SplitAt, self._splits.on_split_at)
-
         self.closed_timestamps = ClosedTimestamps(
-            state=self.state,
-            leadership=self._leadership,
-            term=self.term,
+            state=state,
+            leadership=leadership,
+            term=term,
             timestamps=self._timestamps,
-            time=self.clock.source,
+            time=clock.source,
             may_change=self.may_change,
         )
-        self._route(api.Close, self.closed_timestamps.on_close)
-        self._route(api.Describe, self._on_describe)
-        self._route(api.FindInDoubt, lambda request, handle: find_in_doubt(self.state, request))
+        self._parts = Parts(
+            state=state,
+            reader=self._reader,
+            leadership=leadership,
+            time=clock.source,
+            locks=self.locks,
+            locking=self._locking,
+            boundaries=self._boundaries,
+            timestamps=self._timestamps,
+            closed_timestamps=self.closed_timestamps,
+            commit_wait=self._commit_wait,
+            waits=self._waits,
+            proposals=self._proposals,
+            throttle=self._throttle,
+            pacer=pacer or ResolvePacer(),
+            meter=self.meter,
+            is_at_rest=self.is_at_rest,
+        )
 
     # -- the beginning and the end of the term ---------------------------------------------------------------
 
@@ -341,7 +207,7 @@ class Leaseholder:
             self._waits.for_lease_renewal(handle, request)
             return None
         try:
-            reply = self._handlers[type(request)](request, handle)
+            reply = HANDLERS[type(request)](self._parts, request, handle)
         except UnavailableError:
             # This replica no longer leads, or is transferring (L4). Nothing was proposed, so the sender retries.
             reply = self._redirect()
@@ -384,15 +250,6 @@ class Leaseholder:
                     self._waits.for_time(0, *postponed)
                 return
 
-    def _on_describe(self, request: api.Describe, handle: Handle) -> Reply:
-        state = self.state
-        if not state.descriptor.contains(request.key):
-            return api.Moved([state.descriptor])
-        size = state.engine.approximate_bytes(*state.spans()[-1]) if request.measure else 0
-        return api.Description(
-            state.descriptor, state.replica_id, max(size, state.measured_bytes), self.meter.load
-        )
-
     def promise_idle(self, at: Timestamp) -> bool:
         """If the range is idle and `at` is past, keep all later commits of this term above it, and return True.
 
@@ -427,7 +284,7 @@ class Leaseholder:
         if effect.verdict is Verdict.OTHER_GENERATION:
             self._on_rejected(proposal)
         else:
-            proposal.complete(proposal, effect)
+            COMPLETIONS.get(type(proposal.command), acknowledge)(self._parts, proposal, effect)
         if proposal is self._boundaries.pending_split:
             self._boundaries.end_split()
             self._redispatch(self._waits.take_for_split())
@@ -438,13 +295,13 @@ class Leaseholder:
     def _on_rejected(self, proposal: Proposal) -> None:
         """Handle a proposal that had no effect because the descriptor changed (R5)."""
         if proposal.entry is not None and proposal.entry.state is EntryState.PROPOSED:
-            self._commits.undo_proposal(proposal.entry)
+            commits.undo_proposal(self._parts, proposal.entry)
         self._proposals.respond(proposal, api.Moved([self.state.descriptor]))
         self._locking.drain()
 
     def on_split_applied(self, right: RangeDescriptor, first_term: int) -> Handover:
         """Divide the lock table after a split, and return the locks and `read_ts` for the new right range (R1)."""
-        entries = self._splits.divide_locks(right)
+        entries = splits.divide_locks(self._parts, right)
         return Handover(first_term, self.read_ts, entries)
 
     # -- timers and the lease --------------------------------------------------------------------------------

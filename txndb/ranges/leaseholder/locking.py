@@ -16,8 +16,6 @@ from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.deadlocks import Deadlocks
-from txndb.ranges.leaseholder.boundaries import Boundaries
-from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import EXCLUSIVE, Item
 from txndb.ranges.locks import EntryState, LockEntry, LockRequest, LockTable, Waiter
@@ -33,7 +31,6 @@ class Locking:
         self,
         *,
         locks: LockTable,
-        boundaries: Boundaries,
         waits: Waits,
         time: TimeSource,
         out: Outbox,
@@ -41,7 +38,6 @@ class Locking:
         contention: ContentionLog,
     ) -> None:
         self._locks = locks
-        self._boundaries = boundaries
         self._waits = waits
         self._time = time
         self._out = out
@@ -165,40 +161,6 @@ class Locking:
             self.drain()
         if self._waits.by_attempt:
             self.wake_waiters_for(entry.attempt)
-
-    def on_release(self, request: api.Release, handle: Handle) -> Reply:
-        attempt = request.txn.attempt
-        entry = (
-            self._locks.find(attempt, request.token) if request.token else self._locks.entries.get(attempt)
-        )
-        if entry is not None and entry.state is EntryState.ACTIVE:
-            self.end(entry)
-        return api.Ok()
-
-    def on_downgrade_locks(self, request: api.DowngradeLocks, handle: Handle) -> Reply:
-        """Downgrade or release some of a transaction's locks. Keys that a split has moved away stay locked.
-
-        The response is never `Moved`, because this range must record the request's sequence number in order to ignore
-        delayed duplicates.
-        """
-        entry = self._locks.find(request.txn.attempt, request.token)
-        if entry is not None:
-            self._locks.downgrade(entry, request)
-        return api.Ok()
-
-    def on_transfer_locks(self, request: api.TransferLocks, handle: Handle) -> Reply:
-        """Record which later attempt of a transaction inherits its locks when the current attempt ends.
-
-        If the locks are already lost, the answer is still `Ok`. The later attempt finds out from its own next request
-        (K1).
-        """
-        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
-            return moved
-        entry = self._locks.find(request.attempt, request.token)
-        if entry is not None:
-            entry.successor = request.successor
-            entry.confirm_alive(self._time.monotonic_us())
-        return api.Ok()
 
     # -- waiting requests ------------------------------------------------------------------------------------
 

@@ -5,7 +5,6 @@ Every command that a request waits for goes through `Proposals.propose`, and bec
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Protocol
 
 import msgspec
@@ -40,8 +39,6 @@ class Proposal(msgspec.Struct, eq=False):
 
     command: Command
     handles: list[Handle]
-    complete: Callable[[Proposal, Effect], None]
-    """Called when the command has applied, unless it was rejected because the descriptor had changed."""
     attempts: tuple[AttemptId, ...]
     """The transaction attempts that this command concerns. No other command is proposed for them until it applies."""
     entry: LockEntry | None
@@ -65,25 +62,21 @@ class Proposals:
         self,
         command: Command,
         handle: Handle,
-        complete: Callable[[Proposal, Effect], None] | None = None,
         *,
         attempts: tuple[AttemptId, ...] = (),
         entry: LockEntry | None = None,
     ) -> Proposal:
-        """Append a command to the log. Without `complete`, the request is answered `Ok` when it has applied.
+        """Append a command to the log. When it has applied, its entry in `dispatch.COMPLETIONS` answers the request.
 
         Raises a `TxndbError`, and records nothing, if the replica cannot propose now.
         """
         index = self._leadership.propose(command)
         handles = [] if handle is None else [handle]
-        proposal = Proposal(command, handles, complete or self._acknowledge, attempts, entry)
+        proposal = Proposal(command, handles, attempts, entry)
         self.by_index[index] = proposal
         for attempt in attempts:
             self.by_attempt[attempt] = proposal
         return proposal
-
-    def _acknowledge(self, proposal: Proposal, effect: Effect) -> None:
-        self.respond(proposal, api.Ok())
 
     def respond(self, proposal: Proposal, response: api.Response) -> None:
         """Answer all requests that wait for a proposal."""

@@ -10,153 +10,134 @@ from msgspec.structs import replace
 
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
-from txndb.ranges.leaseholder.boundaries import Boundaries
+from txndb.ranges.leaseholder import resolution
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import Deferred, Reply
-from txndb.ranges.leaseholder.resolution import Resolution
-from txndb.ranges.leaseholder.timestamps import Timestamps
-from txndb.ranges.leaseholder.waits import Waits
-from txndb.ranges.locks import LockEntry, LockTable
+from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import Handle
-from txndb.ranges.reading import ReplicaReader
-from txndb.ranges.state import RangeState
 from txndb.storage.changes import ChangePage
 
 
-class SnapshotReads:
-    """Serves the `SnapshotGet`, `SnapshotScan`, `ReadIndex` and `ReadChanges` requests."""
+def on_get(parts: Parts, request: api.SnapshotGet | api.Get, handle: Handle) -> Reply:
+    if (moved := parts.boundaries.check_keys(request.keys)) is not None:
+        return moved
+    if (reply := parts.timestamps.admit_snapshot(request, handle)) is not None:
+        return reply
+    locks = parts.locks
+    if locks.entries:
+        for key in locks.written_among(request.keys):
+            for entry in locks.committing(key, None, request.at):
+                if _first_pending_key(parts, entry, key, key + b"\0") is not None:
+                    return _wait_for_writer(parts, entry, key, handle, request)
+    gathered = parts.reader.gather(request.keys, request.at)
+    if gathered is None:
+        return api.ANSWER_TOO_LARGE
+    values, _ = gathered
+    return api.Values(b"", values, Timestamp(0))
 
-    def __init__(
-        self,
-        *,
-        state: RangeState,
-        reader: ReplicaReader,
-        locks: LockTable,
-        boundaries: Boundaries,
-        timestamps: Timestamps,
-        waits: Waits,
-        resolution: Resolution,
-    ) -> None:
-        self._state = state
-        self._reader = reader
-        self._locks = locks
-        self._boundaries = boundaries
-        self._timestamps = timestamps
-        self._waits = waits
-        self._resolution = resolution
 
-    def on_get(self, request: api.SnapshotGet | api.Get, handle: Handle) -> Reply:
-        if (moved := self._boundaries.check_keys(request.keys)) is not None:
-            return moved
-        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
-            return reply
-        locks = self._locks
-        if locks.entries:
-            for key in locks.written_among(request.keys):
-                for entry in locks.committing(key, None, request.at):
-                    if self._first_pending_key(entry, key, key + b"\0") is not None:
-                        return self._wait_for_writer(entry, key, handle, request)
-        gathered = self._reader.gather(request.keys, request.at)
-        if gathered is None:
-            return api.ANSWER_TOO_LARGE
-        values, _ = gathered
-        return api.Values(b"", values, Timestamp(0))
+def on_scan(parts: Parts, request: api.SnapshotScan, handle: Handle) -> Reply:
+    """Return one page of a snapshot scan.
 
-    def on_scan(self, request: api.SnapshotScan, handle: Handle) -> Reply:
-        """Return one page of a snapshot scan.
+    If a transaction is committing in the span, a forward scan ends the page before its first write. It waits for
+    the transaction only if that write is at the start of the span. A reverse scan always waits.
+    """
+    if (moved := parts.boundaries.check_span(*api.bounding_span(request))) is not None:
+        return moved
+    if (reply := parts.timestamps.admit_snapshot(request, handle)) is not None:
+        return reply
+    readable_end = request.end
+    for entry in parts.locks.committing(request.start, request.end, request.at):
+        pending_key = _first_pending_key(parts, entry, request.start, request.end)
+        if pending_key is None or entry.attempt == request.committing_attempt:
+            continue
+        if pending_key <= request.start or request.reverse:
+            return _wait_for_writer(parts, entry, max(pending_key, request.start), handle, request)
+        readable_end = min(readable_end, pending_key)
+    if request.period is not None:
+        return parts.reader.history(request, request.period, readable_end)
+    if request.more and parts.locks.entries:
+        request = _drop_blocked_spans(parts, request)
+    if readable_end == request.end:
+        return parts.reader.page(request, request.at)
+    page = parts.reader.page(replace(request, end=readable_end), request.at)
+    return page if page.resume else replace(page, resume=readable_end)
 
-        If a transaction is committing in the span, a forward scan ends the page before its first write. It waits for
-        the transaction only if that write is at the start of the span. A reverse scan always waits.
-        """
-        if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
-            return moved
-        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
-            return reply
-        readable_end = request.end
-        for entry in self._locks.committing(request.start, request.end, request.at):
-            pending_key = self._first_pending_key(entry, request.start, request.end)
-            if pending_key is None or entry.attempt == request.committing_attempt:
-                continue
-            if pending_key <= request.start or request.reverse:
-                return self._wait_for_writer(entry, max(pending_key, request.start), handle, request)
-            readable_end = min(readable_end, pending_key)
-        if request.period is not None:
-            return self._reader.history(request, request.period, readable_end)
-        if request.more and self._locks.entries:
-            request = self._drop_blocked_spans(request)
-        if readable_end == request.end:
-            return self._reader.page(request, request.at)
-        page = self._reader.page(replace(request, end=readable_end), request.at)
-        return page if page.resume else replace(page, resume=readable_end)
 
-    def _drop_blocked_spans(self, request: api.SnapshotScan) -> api.SnapshotScan:
-        """Drop the scan's additional spans (`request.more`) from the first one in which a transaction is committing.
+def _drop_blocked_spans(parts: Parts, request: api.SnapshotScan) -> api.SnapshotScan:
+    """Drop the scan's additional spans (`request.more`) from the first one in which a transaction is committing.
 
-        The gateway requests the dropped spans again.
-        """
-        for count, (start, end) in enumerate(request.more):
-            if self._locks.committing(start, end, request.at):
-                return replace(request, more=request.more[:count])
-        return request
+    The gateway requests the dropped spans again.
+    """
+    for count, (start, end) in enumerate(request.more):
+        if parts.locks.committing(start, end, request.at):
+            return replace(request, more=request.more[:count])
+    return request
 
-    def on_read_index(self, request: api.ReadIndex, handle: Handle) -> Reply:
-        if (reply := self._resolve_timestamp([(request.start, request.end)], request, handle)) is not None:
-            return reply
-        return api.AppliedIndex(self._state.range_id, self._state.applied_index)
 
-    def on_read_changes(self, request: api.ReadChanges, handle: Handle) -> Reply:
-        state = self._state
-        if (reply := self._resolve_timestamp(request.spans, request, handle)) is not None:
-            return reply
-        if request.since < state.gc_threshold:
-            return api.TOO_OLD
-        page = ChangePage(state.engine, request.since, request.at)
-        resume = page.read(request.spans, request.first_at) if state.max_applied_ts > request.since else None
-        return api.Changes(page.changes, resume)
+def on_read_index(parts: Parts, request: api.ReadIndex, handle: Handle) -> Reply:
+    if (reply := _resolve_timestamp(parts, [(request.start, request.end)], request, handle)) is not None:
+        return reply
+    return api.AppliedIndex(parts.state.range_id, parts.state.applied_index)
 
-    def _resolve_timestamp(
-        self, spans: list[tuple[bytes, bytes]], request: api.ReadIndex | api.ReadChanges, handle: Handle
-    ) -> Reply | None:
-        """Return None once the engine has every version that the sorted spans will ever have up to `request.at`."""
-        lowest = spans[0][0]
-        highest = spans[-1][1]
-        if (moved := self._boundaries.check_span(lowest, highest)) is not None:
-            return moved
-        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
-            return reply
-        for entry in self._locks.committing(lowest, highest, request.at):
-            for start, end in spans:
-                if (pending_key := self._first_pending_key(entry, start, end)) is not None:
-                    return self._wait_for_writer(entry, pending_key, handle, request)
-        return None
 
-    def _first_pending_key(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-        """Return the lowest key in [start, end) that a committing transaction may write but has not made visible yet.
+def on_read_changes(parts: Parts, request: api.ReadChanges, handle: Handle) -> Reply:
+    state = parts.state
+    if (reply := _resolve_timestamp(parts, request.spans, request, handle)) is not None:
+        return reply
+    if request.since < state.gc_threshold:
+        return api.TOO_OLD
+    page = ChangePage(state.engine, request.since, request.at)
+    resume = page.read(request.spans, request.first_at) if state.max_applied_ts > request.since else None
+    return api.Changes(page.changes, resume)
 
-        Return None if there is none. Its locks alone do not tell: they may cover more than it writes, and a large
-        transaction becomes visible part by part.
-        """
-        prepared = self._state.prepares.get(entry.attempt)
-        if prepared is None or not prepared.is_complete:
-            return start
-        if entry.commit_ts and self._timestamps.wait_us_until_past(entry.commit_ts):
-            return start  # Nothing is visible before commit wait is over on this node too (T3).
-        number = prepared.part_of(start, end)
-        return None if number is None else max(start, prepared.parts[number].first_key)
 
-    def _wait_for_writer(
-        self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request
-    ) -> Deferred:
-        """Make a snapshot read wait for a committing transaction that writes `key`.
+def _resolve_timestamp(
+    parts: Parts, spans: list[tuple[bytes, bytes]], request: api.ReadIndex | api.ReadChanges, handle: Handle
+) -> Reply | None:
+    """Return None once the engine has every version that the sorted spans will ever have up to `request.at`."""
+    lowest = spans[0][0]
+    highest = spans[-1][1]
+    if (moved := parts.boundaries.check_span(lowest, highest)) is not None:
+        return moved
+    if (reply := parts.timestamps.admit_snapshot(request, handle)) is not None:
+        return reply
+    for entry in parts.locks.committing(lowest, highest, request.at):
+        for start, end in spans:
+            if (pending_key := _first_pending_key(parts, entry, start, end)) is not None:
+                return _wait_for_writer(parts, entry, pending_key, handle, request)
+    return None
 
-        If that transaction has committed and its writes are being made visible part by part, the part with `key` is
-        resolved next.
-        """
-        prepared = self._state.prepares.get(entry.attempt)
-        if entry.commit_ts and prepared is not None and prepared.is_complete:
-            wait_us = self._timestamps.wait_us_until_past(entry.commit_ts)
-            if wait_us > 0:
-                return self._waits.for_time(wait_us, handle, request)
-            if self._boundaries.pending_split is not None:
-                return self._waits.for_split(handle, request)
-            self._resolution.resolve_part(entry, key)
-        return self._waits.for_attempt(entry.attempt, handle, request)
+
+def _first_pending_key(parts: Parts, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
+    """Return the lowest key in [start, end) that a committing transaction may write but has not made visible yet.
+
+    Return None if there is none. Its locks alone do not tell: they may cover more than it writes, and a large
+    transaction becomes visible part by part.
+    """
+    prepared = parts.state.prepares.get(entry.attempt)
+    if prepared is None or not prepared.is_complete:
+        return start
+    if entry.commit_ts and parts.timestamps.wait_us_until_past(entry.commit_ts):
+        return start  # Nothing is visible before commit wait is over on this node too (T3).
+    number = prepared.part_of(start, end)
+    return None if number is None else max(start, prepared.parts[number].first_key)
+
+
+def _wait_for_writer(
+    parts: Parts, entry: LockEntry, key: bytes, handle: Handle, request: api.Request
+) -> Deferred:
+    """Make a snapshot read wait for a committing transaction that writes `key`.
+
+    If that transaction has committed and its writes are being made visible part by part, the part with `key` is
+    resolved next.
+    """
+    prepared = parts.state.prepares.get(entry.attempt)
+    if entry.commit_ts and prepared is not None and prepared.is_complete:
+        wait_us = parts.timestamps.wait_us_until_past(entry.commit_ts)
+        if wait_us > 0:
+            return parts.waits.for_time(wait_us, handle, request)
+        if parts.boundaries.pending_split is not None:
+            return parts.waits.for_split(handle, request)
+        resolution.resolve_part(parts, entry, key)
+    return parts.waits.for_attempt(entry.attempt, handle, request)

@@ -8,7 +8,8 @@ from txndb.cluster.columnar.copy import Copy
 from txndb.cluster.columnar.reads import LocalReads
 from txndb.primitives.ids import RangeId
 from txndb.ranges import api
-from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
+from txndb.ranges.leaseholder.dispatch import HANDLERS
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.outputs import Handle
 from txndb.sim.broken.variants import Variant
 from txndb.storage.engine import Op
@@ -23,10 +24,10 @@ def _record_once_built(self: Copy, op: Op) -> None:
         _record(self, op)
 
 
-def _read_index_at_once(self: SnapshotReads, request: api.ReadIndex, handle: Handle) -> api.Response:
+def _read_index_at_once(parts: Parts, request: api.ReadIndex, handle: Handle) -> api.Response:
     """Break rule V3: the leaseholder answers a read index request without waiting for committing transactions."""
-    moved = self._boundaries.check_span(request.start, request.end)
-    return moved or api.AppliedIndex(self._state.range_id, self._state.applied_index)
+    moved = parts.boundaries.check_span(request.start, request.end)
+    return moved or api.AppliedIndex(parts.state.range_id, parts.state.applied_index)
 
 
 def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
@@ -36,6 +37,6 @@ def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "V2": [Variant(Copy, "record", _record_once_built)],
-    "V3": [Variant(SnapshotReads, "on_read_index", _read_index_at_once)],
+    "V3": [Variant(HANDLERS, api.ReadIndex, _read_index_at_once)],
     "V3-applied": [Variant(LocalReads, "_applied", _any_index)],
 }

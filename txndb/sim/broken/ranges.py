@@ -15,16 +15,21 @@ from txndb.raft.types import Entry
 from txndb.ranges import api
 from txndb.ranges.command import Command
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.leaseholder import Leaseholder, locking_reads, takeover
+from txndb.ranges.leaseholder import (
+    Leaseholder,
+    commits,
+    locking_reads,
+    outcomes,
+    prefetching,
+    snapshot_reads,
+    takeover,
+)
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.commit_wait import CommitWait
-from txndb.ranges.leaseholder.commits import Commits
+from txndb.ranges.leaseholder.dispatch import HANDLERS
 from txndb.ranges.leaseholder.locking import Locking
-from txndb.ranges.leaseholder.locking_reads import LockingReads
-from txndb.ranges.leaseholder.outcomes import Outcomes
-from txndb.ranges.leaseholder.prefetching import Prefetching
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import Reply
-from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
 from txndb.ranges.leaseholder.timestamps import Timestamps
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import LockEntry, LockTable, Waiter
@@ -35,9 +40,9 @@ from txndb.sim.broken.variants import Variant
 from txndb.storage.engine import WriteBatch
 
 _admit_snapshot = Timestamps.admit_snapshot
-_reply_if_decided = Outcomes.reply_if_decided
-_on_prepare = Commits.on_prepare
-_on_validate = LockingReads.on_validate
+_reply_if_decided = outcomes.reply_if_decided
+_on_prepare = commits.on_prepare
+_on_validate = locking_reads.on_validate
 _begin_commit = Locking.begin_commit
 _adopt_prepared = LockTable.adopt_prepared
 _open = LockTable.open
@@ -54,34 +59,34 @@ def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, ha
     return answer
 
 
-def _parents_taken_for_granted(self: Prefetching, keys: list[bytes]) -> tuple[tuple[bytes, ...], Timestamp]:
+def _parents_taken_for_granted(parts: Parts, keys: list[bytes]) -> tuple[tuple[bytes, ...], Timestamp]:
     """Break rule K12: report a parent as present whenever its existence key could be locked."""
     return tuple(key[:-1] for key in keys), Timestamp(0)
 
 
-def _shows_at_once(self: SnapshotReads, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
+def _shows_at_once(parts: Parts, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
     """Break rule M3: snapshot reads stop waiting for a transaction as soon as its prepare record is complete.
 
     They can then miss writes that the transaction has committed but not yet resolved.
     """
-    prepared = self._state.prepares.get(entry.attempt)
+    prepared = parts.state.prepares.get(entry.attempt)
     return start if prepared is None or not prepared.is_complete else None
 
 
-def _validate_without_looking(self: LockingReads, request: api.Validate, handle: Handle) -> Reply:
+def _validate_without_looking(parts: Parts, request: api.Validate, handle: Handle) -> Reply:
     """Break rule M4: commit-time validation succeeds even if the transaction has lost its read locks.
 
     It also does not advance the range's read timestamp, so later writers can commit below the validated transaction.
     """
-    before = self._timestamps.read_ts
-    answer = _on_validate(self, request, handle)
-    self._timestamps.read_ts = before
+    before = parts.timestamps.read_ts
+    answer = _on_validate(parts, request, handle)
+    parts.timestamps.read_ts = before
     return api.Ok() if isinstance(answer, api.Wounded) else answer
 
 
-def _prepare_at_any_time(self: Commits, request: api.Prepare, handle: Handle) -> Reply:
+def _prepare_at_any_time(parts: Parts, request: api.Prepare, handle: Handle) -> Reply:
     """Break rule M8: prepare a parallel commit even at a timestamp after the end of its catalog lease."""
-    return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
+    return _on_prepare(parts, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
 @contextmanager
@@ -93,12 +98,10 @@ def _outcomes_hidden(state: RangeState) -> Iterator[None]:
         del state.outcome
 
 
-def _reply_ignoring_outcome(
-    self: Outcomes, attempt: AttemptId, anchor: bytes, handle: Handle
-) -> Reply | None:
+def _reply_ignoring_outcome(parts: Parts, attempt: AttemptId, anchor: bytes, handle: Handle) -> Reply | None:
     """Break rule C2: the leaseholder treats a repeated commit request as new, ignoring the recorded outcome."""
-    with _outcomes_hidden(self._state):
-        return _reply_if_decided(self, attempt, anchor, handle)
+    with _outcomes_hidden(parts.state):
+        return _reply_if_decided(parts, attempt, anchor, handle)
 
 
 def _apply_ignoring_outcome(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
@@ -202,7 +205,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "L4": [Variant(Replica, "_handover_of", lambda self, term: self.handover)],
     "C1": [Variant(apply, "_apply_command", _apply_anything)],
     "C2": [
-        Variant(Outcomes, "reply_if_decided", _reply_ignoring_outcome),
+        Variant(outcomes, "reply_if_decided", _reply_ignoring_outcome),
         Variant(apply, "_apply_command", _apply_ignoring_outcome),
     ],
     "C3": [Variant(Locking, "begin_commit", _still_wounded)],
@@ -213,9 +216,9 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         Variant(LockTable, "_waits_conflict", lambda self, a, b: False),
     ],
     "M3": [Variant(Timestamps, "choose_bound", lambda self, candidate: candidate)],
-    "M4": [Variant(LockingReads, "on_validate", _validate_without_looking)],
+    "M4": [Variant(HANDLERS, api.Validate, _validate_without_looking)],
     "M8": [Variant(RangeState, "undecided", lambda self, attempt: None)],
-    "M8-catalog": [Variant(Commits, "on_prepare", _prepare_at_any_time)],
+    "M8-catalog": [Variant(HANDLERS, api.Prepare, _prepare_at_any_time)],
     "S1": [
         Variant(Timestamps, "admit_snapshot", _snapshot_leaves_no_trace),
         Variant(LockTable, "committing", lambda self, start, end, at: []),
@@ -225,8 +228,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
     "W2": [Variant(LockTable, "is_free", lambda self, entry, start, end, mode: True)],
     "W3": [Variant(LockTable, "adopt_prepared", _adopt_without_staged_parts)],
-    "K12": [Variant(Prefetching, "_present_parents", _parents_taken_for_granted)],
-    "staged": [Variant(SnapshotReads, "_first_pending_key", _shows_at_once)],
+    "K12": [Variant(prefetching, "_present_parents", _parents_taken_for_granted)],
+    "staged": [Variant(snapshot_reads, "_first_pending_key", _shows_at_once)],
     "phantom": [
         Variant(locking_reads, "_items_of_page", _lock_rows_only),
         Variant(LockEntry, "covers", _covers_spans_always),

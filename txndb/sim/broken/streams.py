@@ -8,8 +8,8 @@ from txndb.cluster.feed.walsender import WalSender
 from txndb.cluster.sqlnode import SqlNode
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.ranges import api
-from txndb.ranges.leaseholder import Leaseholder
-from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
+from txndb.ranges.leaseholder import Leaseholder, snapshot_reads
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.outputs import Handle
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import TableDesc
@@ -36,17 +36,17 @@ from txndb.txn.api import Span, Txn
 _advance = WalSender._advance
 _describe = PgOutput.describe
 _receive = SortedChanges._receive
-_resolve_timestamp = SnapshotReads._resolve_timestamp
+_resolve_timestamp = snapshot_reads._resolve_timestamp
 _hide_rewrite = backfill._hide_rewrite_from_slots
 
 
 def _resolve_at_once(
-    self: SnapshotReads, spans: list[Span], request: api.ReadIndex | api.ReadChanges, handle: Handle
+    parts: Parts, spans: list[Span], request: api.ReadIndex | api.ReadChanges, handle: Handle
 ) -> object:
     """Break rule X2: changes are read without waiting for committing transactions."""
     if isinstance(request, api.ReadIndex):
-        return _resolve_timestamp(self, spans, request, handle)
-    return self._boundaries.check_span(spans[0][0], spans[-1][1]) or self._timestamps.admit_snapshot(
+        return _resolve_timestamp(parts, spans, request, handle)
+    return parts.boundaries.check_span(spans[0][0], spans[-1][1]) or parts.timestamps.admit_snapshot(
         request, handle
     )
 
@@ -98,7 +98,7 @@ async def _lock_any_slot(txn: Txn, info: SessionInfo, name: str) -> Slot | None:
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
-    "X2": [Variant(SnapshotReads, "_resolve_timestamp", _resolve_at_once)],
+    "X2": [Variant(snapshot_reads, "_resolve_timestamp", _resolve_at_once)],
     "X3": [Variant(IndexChanges, "written_after", lambda self, since: self.keys)],
     "X4": [Variant(Leaseholder, "promise_idle", _promise_while_busy)],
     "X6": [Variant(stream, "end_of", make_timestamp)],
