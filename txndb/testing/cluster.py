@@ -10,7 +10,6 @@ Invariant: `close` (or the end of the `with` block) stops everything that was st
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Sequence
@@ -20,8 +19,8 @@ from types import TracebackType
 from typing import Final, Self
 
 from txndb.client.connection import Connection, connect
-from txndb.tools.localcluster import HOST, LocalNode, free_port, wait_replicated
-from txndb.tools.proxy import FaultProxy, Link
+from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port, wait_replicated
+from txndb.tools.proxy import FaultProxy
 from txndb.tools.retryfilter import FailurePlan
 
 ERROR_BOUND_US: Final = 100_000
@@ -48,42 +47,31 @@ class RealCluster:
         self.failures = FailurePlan()
         self.story: list[str] = []
         self._began = time.monotonic()
-        self._partition: list[Link] = []
-        self._proxy = FaultProxy(self._pids, self.failures)
-        self._nodes: list[LocalNode] = []
+        self._cluster = LocalCluster(directory, 0, options)
+        self._nodes = self._cluster.nodes
+        self._proxy = FaultProxy(self._cluster.pids, self.failures)
         self._sql_ports: list[int] = []
-        self._proxy_addresses: list[str] = []
         self._clock_files: list[Path] = []
         self._connections: list[Connection] = []
         for number in range(1, nodes + 1):
             port = free_port()
             proxy_port = self._proxy.listen_for_peers(number, (HOST, port))
-            own = [*options, "--advertise", f"{HOST}:{proxy_port}"]
+            own: list[str] = []
             environment: dict[str, str] = {}
             if clocks:
                 own += ["--clock", f"fixed:{ERROR_BOUND_US}"]
                 self._clock_files.append(directory / f"clock{number}")
                 environment = faked_clock(self._clock_files[-1])
-            self._proxy_addresses.append(f"{HOST}:{proxy_port}")
-            home = directory / f"node{number}"
-            node = LocalNode(number, home, own, rpc=f"{HOST}:{port}", environment=environment)
-            self._nodes.append(node)
+            self._cluster.define_node(
+                own, rpc=f"{HOST}:{port}", advertise=f"{HOST}:{proxy_port}", environment=environment
+            )
             self._sql_ports.append(self._proxy.listen_for_clients(number, partial(self._sql_address, number)))
         try:
-            self._start()
+            self._cluster.start()
+            wait_replicated(self._nodes)
         except BaseException:
             self.close()
             raise
-
-    def _start(self) -> None:
-        first, *others = self._nodes
-        first.spawn()
-        first.wait_ready()
-        for node in others:
-            node.spawn([self._proxy_addresses[0]])
-        for node in others:
-            node.wait_ready()
-        wait_replicated(self._nodes)
         self._note(f"{len(self._nodes)} nodes are ready")
 
     # --- access
@@ -146,18 +134,17 @@ class RealCluster:
         if it.is_running:
             it.stop()
         self._note(f"start node {node}")
-        it.spawn([address for n, address in enumerate(self._proxy_addresses, 1) if n != node])
-        it.wait_ready()
+        self._cluster.restart(it)
 
     def pause(self, node: int) -> None:
         """Pause a node with SIGSTOP."""
         self._note(f"pause node {node}")
-        self._signal(node, signal.SIGSTOP)
+        self._node(node).send_signal(signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
         """Resume a node with SIGCONT."""
         self._note(f"resume node {node}")
-        self._signal(node, signal.SIGCONT)
+        self._node(node).send_signal(signal.SIGCONT)
 
     def skew(self, node: int, offset_us: int) -> None:
         """Offset a node's wall clock. More than 100 ms violates its error bound. This needs `clocks=True`."""
@@ -183,7 +170,7 @@ class RealCluster:
         self.failures.fail(0)
         for node in self._nodes:
             if node.is_running:
-                self._signal(node.number, signal.SIGCONT)
+                node.send_signal(signal.SIGCONT)
             else:
                 self.restart(node.number)
 
@@ -191,10 +178,7 @@ class RealCluster:
         """Close every connection, stop every process and the proxy."""
         for connection in self._connections:
             connection.close()
-        for node in self._nodes:
-            if node.is_running:
-                self._signal(node.number, signal.SIGCONT)
-                node.kill()
+        self._cluster.kill()
         self._proxy.close()
 
     def __enter__(self) -> Self:
@@ -211,18 +195,6 @@ class RealCluster:
         if not 1 <= node <= len(self._nodes):
             raise ValueError(f"there is no node {node}; the nodes are 1 to {len(self._nodes)}")
         return self._nodes[node - 1]
-
-    def _signal(self, node: int, number: signal.Signals) -> None:
-        process = self._node(node).process
-        if process is not None and process.poll() is None:
-            os.kill(process.pid, number)
-
-    def _pids(self) -> dict[int, int]:
-        return {
-            node.number: node.process.pid
-            for node in self._nodes
-            if node.process is not None and node.is_running
-        }
 
     def _sql_address(self, node: int) -> tuple[str, int]:
         host, _, port = self._node(node).info.sql.rpartition(":")

@@ -12,13 +12,14 @@ import contextlib
 import os
 import random
 import select
+import signal
 import socket
 import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from itertools import count, islice
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
@@ -57,9 +58,11 @@ class LocalNode:
         environment: Mapping[str, str] | None = None,
         prefix: Sequence[str] = (),
         keyring: Keyring | None = None,
+        advertise: str = "",
     ) -> None:
         """`rpc`, `sql` and `http` are the addresses to listen on. `prefix` is a command that executes its arguments as
-        the node's process, as `ip netns exec NAME` does. `keyring` secures the node."""
+        the node's process, as `ip netns exec NAME` does. `keyring` secures the node. `advertise` is the address at
+        which other nodes reach it, if that is not `rpc`."""
         self.number = number
         self.directory = directory
         self.log_path = directory / "node.log"
@@ -67,6 +70,9 @@ class LocalNode:
         self.ready: ReadyInfo | None = None
         self.keyring = keyring
         self._options = [*options, *(keyring.options if keyring else ())]
+        if advertise:
+            self._options += ["--advertise", advertise]
+        self.advertise = advertise
         self._listeners = (("--sql", sql), ("--rpc", rpc), ("--http", http))
         self._prefix = list(prefix)
         self._environment = {**os.environ, **environment} if environment else None
@@ -149,6 +155,11 @@ class LocalNode:
         ) as answer:
             return msgspec.json.decode(answer.read(), type=dict[str, Any])
 
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process, if it is running."""
+        if self.process is not None:
+            self.process.send_signal(number)
+
     def kill(self) -> None:
         """Kill the node with SIGKILL, so that it neither flushes nor notifies its peers."""
         self._end(graceful=False)
@@ -221,26 +232,45 @@ class LocalCluster:
     def __init__(
         self, directory: Path, nodes: int, options: Sequence[str] = (), keyring: Keyring | None = None
     ) -> None:
-        self._new = (LocalNode(i, directory / f"node{i}", options, keyring=keyring) for i in count(1))
-        self.nodes = list(islice(self._new, nodes))
+        self.nodes: list[LocalNode] = []
+        self._directory = directory
+        self._options = options
+        self._keyring = keyring
+        self._numbers = count(1)
+        self._is_killed = False
+        for _ in range(nodes):
+            self.define_node()
 
-    def start(self) -> None:
+    def define_node(self, options: Sequence[str] = (), **arguments: Any) -> LocalNode:
+        """Append a node to `nodes` without starting it.
+
+        It gets `options` in addition to the cluster's, and the keyword arguments are those of `LocalNode`.
+        """
+        self.nodes.append(self._next_node(options, **arguments))
+        return self.nodes[-1]
+
+    def _next_node(self, options: Sequence[str] = (), **arguments: Any) -> LocalNode:
+        number = next(self._numbers)
+        home = self._directory / f"node{number}"
+        return LocalNode(number, home, [*self._options, *options], keyring=self._keyring, **arguments)
+
+    def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Bootstrap the cluster with the first node, then let the others join concurrently."""
         first, *others = self.nodes
         try:
-            first.spawn()
-            rpc = first.wait_ready().rpc
+            self._spawn(first, peers=[])
+            first.wait_ready(timeout_s)
             for node in others:
-                node.spawn([rpc])
+                self._spawn(node, peers=[first])
             for node in others:
-                node.wait_ready()
+                node.wait_ready(timeout_s)
         except BaseException:
             self.close()
             raise
 
     def add(self) -> LocalNode:
         """Start one more node, and append it to `nodes` when it is ready."""
-        node = next(self._new)
+        node = self._next_node()
         try:
             self.restart(node)
         except BaseException:
@@ -251,16 +281,34 @@ class LocalCluster:
 
     def restart(self, node: LocalNode) -> ReadyInfo:
         """Start a node again in its directory."""
-        node.spawn([other.info.rpc for other in self.nodes if other is not node and other.ready is not None])
+        self.spawn(node)
         return node.wait_ready()
+
+    def spawn(self, node: LocalNode) -> None:
+        """Start a node's process, which joins through the other nodes. Its `wait_ready` must follow."""
+        self._spawn(node, [other for other in self.nodes if other is not node and other.ready is not None])
+
+    def _spawn(self, node: LocalNode, peers: Sequence[LocalNode]) -> None:
+        if self._is_killed:
+            raise StoreError("cannot start a node after its cluster has been killed")
+        node.spawn([peer.advertise or peer.info.rpc for peer in peers])
+
+    def pids(self) -> dict[int, int]:
+        """Return the process id of each running node, by its number."""
+        return {node.number: node.process.pid for node in self.nodes if node.process and node.is_running}
 
     def close(self) -> None:
         """Stop all nodes, at the same time."""
         for node in self.nodes:
-            if node.process is not None and node.is_running:
-                node.process.terminate()
+            node.send_signal(signal.SIGTERM)
         for node in self.nodes:
             node.stop()
+
+    def kill(self) -> None:
+        """Kill all nodes with SIGKILL, even paused ones. None can be started afterwards."""
+        self._is_killed = True
+        for node in self.nodes:
+            node.kill()
 
     def __enter__(self) -> LocalCluster:
         self.start()

@@ -50,13 +50,11 @@ class RegionalCluster(LocalCluster):
 
     def __init__(self, directory: Path, keyring: Keyring | None = None) -> None:
         super().__init__(directory, 0, keyring=keyring)
-        self._proxy = FaultProxy(lambda: {one.number: one.process.pid for one in self.nodes if one.process})
+        self._proxy = FaultProxy(self.pids)
         for number, region in enumerate(REGIONS, 1):
             port = free_port()
             advertised = f"{HOST}:{self._proxy.listen_for_peers(number, (HOST, port))}"
-            options = ["--locality", f"region={region}", "--advertise", advertised]
-            home = directory / f"node{number}"
-            self.nodes.append(LocalNode(number, home, options, rpc=f"{HOST}:{port}", keyring=keyring))
+            self.define_node(["--locality", f"region={region}"], rpc=f"{HOST}:{port}", advertise=advertised)
         for a, b in permutations(range(len(REGIONS)), 2):
             self._proxy.delay([(a + 1, b + 1)], ROUND_TRIPS_MS[a][b] / 2000)
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import enum
 import itertools
-import os
 import re
 import signal
 import time
@@ -33,7 +32,7 @@ from txndb.testing.cluster import faked_clock, write_offset
 from txndb.testing.jepsen.disk import SmallDisk
 from txndb.testing.jepsen.links import Links
 from txndb.tools.keyring import Keyring
-from txndb.tools.localcluster import LocalNode
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 _TRACE: Final = "Traceback "
 _STAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT")
@@ -95,10 +94,10 @@ class Fleet:
         self.setup = setup
         self.keyring = Keyring(directory / "certs") if setup.secure else None
         self.problems: list[str] = []
-        self.links = make_links(self._pids)
+        self._cluster = LocalCluster(directory, 0, keyring=self.keyring)
+        self.links = make_links(self._cluster.pids)
         self._members: dict[int, FleetNode] = {}
         self._note = note
-        self._closed = False
 
     # --- node lifecycle
 
@@ -106,12 +105,9 @@ class Fleet:
         """Bootstrap the cluster with node 1, then let the others join. Raise `StoreError` if one does not start."""
         for number in range(1, nodes + 1):
             self._make(number)
-        for number in range(1, nodes + 1):
-            self._spawn(self._members[number])
-            if number == 1:
-                self._must_be_ready(self._members[1])
-        for number in range(2, nodes + 1):
-            self._must_be_ready(self._members[number])
+        self._cluster.start(READY_TIMEOUT_S)
+        for member in self._members.values():
+            member.state = NodeState.UP
 
     def add(self) -> int:
         """Add a node and return its number. If it fails to start under faults, `restart_down_nodes` tries again."""
@@ -128,10 +124,12 @@ class Fleet:
         """
         down = [self._members[n] for n in numbers if self._members[n].state is NodeState.DOWN]
         for member in down:
-            self._spawn(member)
+            member.state = NodeState.STARTING
+            self._cluster.spawn(member.process)
         for member in down:
             try:
-                self._must_be_ready(member)
+                member.process.wait_ready(READY_TIMEOUT_S)
+                self._end_disturbance(member, NodeState.UP)
             except StoreError as error:
                 self._note(f"node {member.number} did not come up: {error}")
                 member.process.kill()
@@ -154,13 +152,13 @@ class Fleet:
         """Pause a node with SIGSTOP."""
         member = self._members[number]
         self._disturb(member, NodeState.PAUSED)
-        self._signal(member, signal.SIGSTOP)
+        member.process.send_signal(signal.SIGSTOP)
 
     def resume(self, number: int) -> None:
         """Resume a node with SIGCONT."""
         member = self._members[number]
         if member.state is NodeState.PAUSED:
-            self._signal(member, signal.SIGCONT)
+            member.process.send_signal(signal.SIGCONT)
             self._end_disturbance(member, NodeState.UP)
 
     def skew(self, number: int, offset_us: int) -> None:
@@ -225,11 +223,7 @@ class Fleet:
 
     def close(self) -> None:
         """End everything that was started; nothing can be started afterwards."""
-        self._closed = True
-        for member in self._members.values():
-            if member.process.is_running:
-                self._signal(member, signal.SIGCONT)
-            member.process.kill()
+        self._cluster.kill()
         for member in self._members.values():
             if member.disk is not None:
                 member.disk.close()
@@ -292,38 +286,22 @@ class Fleet:
         home = self.directory / f"node{number}"
         place = self.links.place(number)
         own = [option for option in place.options if not (self.keyring and option == "--insecure")]
-        own += ["--advertise", place.advertise]
         own += ["--clock", f"fixed:{self.setup.error_us}", "--drain-seconds", "5"]
         clock = home / "clock" if self.setup.faked_clocks else None
         environment = faked_clock(clock) if clock is not None else None
         disk = SmallDisk(home / "data") if number in self.setup.small_disks else None
-        process = LocalNode(
-            number,
-            home,
+        process = self._cluster.define_node(
             own,
             rpc=place.rpc,
             sql=place.sql,
             http=place.http,
             environment=environment,
             prefix=place.prefix,
-            keyring=self.keyring,
+            advertise=place.advertise,
         )
         made = FleetNode(number, process, place.advertise, disk=disk, clock=clock)
         # Replace the dictionary, because another thread may be iterating over it.
         self._members = {**self._members, number: made}
-
-    def _spawn(self, member: FleetNode) -> None:
-        others = [
-            m.advertised for m in self._members.values() if m.process.ready is not None and m is not member
-        ]
-        if self._closed:
-            raise StoreError("cannot start a node after the run has ended")
-        member.state = NodeState.STARTING
-        member.process.spawn(others)
-
-    def _must_be_ready(self, member: FleetNode) -> None:
-        member.process.wait_ready(READY_TIMEOUT_S)
-        self._end_disturbance(member, NodeState.UP)
 
     def _disturb(self, member: FleetNode, state: NodeState) -> None:
         """Put a node into `state`, and record the start of a period in which it is down or paused.
@@ -347,19 +325,6 @@ class Fleet:
         except OSError:  # A node that does not answer counts as holding no leases.
             return 0
         return sum(1 for one in status["ranges"] if one["leads"])
-
-    @staticmethod
-    def _signal(member: FleetNode, number: signal.Signals) -> None:
-        process = member.process.process
-        if process is not None and process.poll() is None:
-            os.kill(process.pid, number)
-
-    def _pids(self) -> dict[int, int]:
-        return {
-            member.number: member.process.process.pid
-            for member in self._members.values()
-            if member.process.process is not None and member.process.is_running
-        }
 
 
 def tracebacks(paths: Sequence[tuple[int, Path]]) -> list[str]:
