@@ -12,8 +12,8 @@ import pytest
 
 from txndb.client import OperationalError, connect
 from txndb.client.target import parse_target
-from txndb.testing.jepsen.channel import DriverChannel
 from txndb.testing.jepsen.client import WireConnection
+from txndb.tools.connections import DriverChannel
 from txndb.workloads.api import ConnectionLostError
 
 _CLI_WITHOUT_EXTRAS = """import sys

@@ -99,6 +99,8 @@ ALIASES: Final = {
     "txndb.sql.executor.transient_rows": "txndb.sql.executor.writes.transient_rows",
     "txndb.sql.executor.vector_index": "txndb.sql.executor.indexes.vector_index",
     "txndb.sql.executor.writer": "txndb.sql.executor.writes.writer",
+    "txndb.testing.jepsen.channel": "txndb.tools.connections",
+    "txndb.testing.jepsen.libpq": "txndb.tools.libpq",
     "txndb.txn.escalation": "txndb.txn.locks.escalation",
     "txndb.txn.held_locks": "txndb.txn.locks.held_locks",
     "txndb.txn.locking": "txndb.txn.locks.locking",

@@ -1,24 +1,35 @@
-"""The benchmark's connection interface, and its implementation with txndb's driver.
+"""The connections of the benchmark's and Jepsen's clients, and their implementation with txndb's driver.
 
-`txndb.tools.libpq` implements the same interface with libpq.
+A connection only runs statements. Reconnecting, and deciding what a lost connection means, are left to the caller.
+`txndb.tools.libpq` implements the same interfaces with libpq.
 """
 
 from __future__ import annotations
 
 import getpass
 import os
-from typing import Final, Protocol
+from random import Random
+from typing import Any, Final, Protocol
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
-from txndb.client import InterfaceError
+import msgspec
+
+from txndb.aio.waiting import AsyncioWaiter
+from txndb.client import Error, InterfaceError
 from txndb.client.dial import TcpDialer
-from txndb.client.target import parse_target
+from txndb.client.loading import loader
+from txndb.client.prepared import PreparedStatements
+from txndb.client.target import Target, parse_target
+from txndb.client.tls_options import TlsOptions
+from txndb.client.values import BYTEA_OID, adapt
 from txndb.client.waiting import BLOCKING, finish
-from txndb.client.wire import RawResult, chunks_of
+from txndb.client.wire import RawResult, Wire, chunks_of
 from txndb.pgwire import frontend
 from txndb.text.connection_strings import parse_keyword_string
 
+CONNECT_TIMEOUT_S: Final = 4
 _RUN: Final = frontend.execute("") + frontend.SYNC
+_DESCRIBE_AND_RUN: Final = frontend.describe("P", "") + _RUN
 _ENVIRONMENT: Final = {
     "host": "PGHOST",
     "port": "PGPORT",
@@ -32,6 +43,26 @@ _ENVIRONMENT: Final = {
     "channel_binding": "PGCHANNELBINDING",
     "options": "PGOPTIONS",
 }
+
+
+class StatementResult(msgspec.Struct, frozen=True):
+    """The command tag and rows of one statement."""
+
+    tag: str
+    rows: list[tuple[Any, ...]]
+
+
+class Channel(Protocol):
+    """A database connection that runs one statement at a time with `ask`. Failures raise the txndb driver's `Error`."""
+
+    @property
+    def broken(self) -> bool: ...
+    @property
+    def idle(self) -> bool: ...
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult: ...
+    def close(self) -> None: ...
+    def cut(self) -> None:
+        """Break the connection while an `ask` is waiting."""
 
 
 class BenchConnection(Protocol):
@@ -110,3 +141,68 @@ class DriverConnection:
 
     def close(self) -> None:
         self._wire.close()
+
+
+class DriverChannel:
+    """A `Channel` that uses txndb's own driver.
+
+    With `prepares`, a statement becomes a named prepared statement at its second use. Otherwise it is parsed every
+    time.
+    """
+
+    def __init__(self, wire: Wire, prepares: bool) -> None:
+        self._wire = wire
+        self._prepares = prepares
+        self._statements = PreparedStatements()
+
+    @classmethod
+    async def open(
+        cls, host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
+    ) -> Channel:
+        """Log in."""
+        target = Target(
+            ((host, port),),
+            database=database,
+            connect_timeout_s=CONNECT_TIMEOUT_S,
+            tls=TlsOptions.of(tls or {}),
+        )
+        return cls(await TcpDialer(target).open({}, AsyncioWaiter()), rng.random() < 0.5)
+
+    @property
+    def broken(self) -> bool:
+        return self._wire.closed
+
+    @property
+    def idle(self) -> bool:
+        return self._wire.status == "I"
+
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
+        try:
+            answer, *_ = await self._wire.roundtrip(
+                self._bound(sql, params) if params else frontend.query(sql)
+            )
+        except Error:
+            self._statements.forget_all()  # a Parse may have failed, or a plan may be outdated
+            raise
+        loads = [loader(column.type_oid) for column in answer.columns or ()]
+        rows = [
+            tuple(None if raw is None else load(raw) for load, raw in zip(loads, row, strict=True))
+            for row in answer.rows
+        ]
+        return StatementResult(answer.tag, rows)
+
+    def _bound(self, sql: str, params: tuple[Any, ...]) -> bytes:
+        oids, values = zip(*map(adapt, params), strict=True)
+        name, parse = (
+            self._statements.use((sql, oids)) if self._prepares else ("", frontend.parse("", sql, oids))
+        )
+        return (
+            parse
+            + frontend.bind("", name, list(values), tuple(int(oid == BYTEA_OID) for oid in oids))
+            + _DESCRIBE_AND_RUN
+        )
+
+    def close(self) -> None:
+        self._wire.close()
+
+    cut = close

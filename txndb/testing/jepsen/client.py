@@ -27,7 +27,7 @@ from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.errors import OutcomeUnknownError, RetryError, SqlError
 from txndb.errors.sqlstate import SqlState
-from txndb.testing.jepsen.channel import Channel, DriverChannel, StatementResult
+from txndb.tools.connections import Channel, DriverChannel, StatementResult
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient
 
@@ -59,7 +59,7 @@ async def _open_channel(
     host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
 ) -> Channel:
     try:
-        from txndb.testing.jepsen.libpq import LibpqChannel
+        from txndb.tools.libpq import LibpqChannel
     except ImportError:
         return await DriverChannel.open(host, port, database, rng, tls)
     return await LibpqChannel.open(host, port, database, rng, tls)
