@@ -52,37 +52,34 @@ class StatementResult(msgspec.Struct, frozen=True):
     rows: list[tuple[Any, ...]]
 
 
-class Channel(Protocol):
-    """A database connection that runs one statement at a time with `ask`. Failures raise the txndb driver's `Error`."""
+class ClientConnection(Protocol):
+    """What all connections have in common. Their methods raise `txndb.client.Error` on failure."""
 
     @property
     def broken(self) -> bool: ...
     @property
     def idle(self) -> bool: ...
-    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult: ...
     def close(self) -> None: ...
+
+
+class Channel(ClientConnection, Protocol):
+    """A Jepsen client's connection, which runs one statement at a time with `ask` and decodes its rows."""
+
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult: ...
     def cut(self) -> None:
         """Break the connection while an `ask` is waiting."""
 
 
-class BenchConnection(Protocol):
-    """A benchmark client's connection, which runs statements and counts result rows without decoding them.
-
-    Its methods raise `txndb.client.Error` on failure.
-    """
+class BenchConnection(ClientConnection, Protocol):
+    """A benchmark client's connection, which blocks, and counts result rows without decoding them."""
 
     version: str
 
-    @property
-    def broken(self) -> bool: ...
-    @property
-    def idle(self) -> bool: ...
     def prepare(self, name: bytes, sql: bytes) -> None: ...
     def run(self, name: bytes, values: list[bytes]) -> int: ...
     def fetch_column(self, name: bytes, values: list[bytes]) -> list[bytes | None]: ...
     def execute(self, sql: bytes) -> None: ...
     def copy(self, sql: str, data: bytes) -> None: ...
-    def close(self) -> None: ...
 
 
 def _as_libpq_reads(url: str) -> str:
@@ -102,16 +99,11 @@ def _as_libpq_reads(url: str) -> str:
     return f"{parts.scheme}://{address}/?{urlencode(given)}"
 
 
-class DriverConnection:
-    """A `BenchConnection` through txndb's driver, which needs no other package."""
+class _OverDriver:
+    """A `ClientConnection` through txndb's driver."""
 
-    def __init__(self, url: str) -> None:
-        try:
-            target = parse_target(_as_libpq_reads(url))
-        except (InterfaceError, ValueError) as error:
-            raise InterfaceError(f"{error} (for all libpq options: pip install 'txndb[psycopg]')") from None
-        self._wire = finish(TcpDialer(target).open(dict(target.settings), BLOCKING))
-        self.version = self._wire.parameters.get("server_version", "")
+    def __init__(self, wire: Wire) -> None:
+        self._wire = wire
 
     @property
     def broken(self) -> bool:
@@ -120,6 +112,21 @@ class DriverConnection:
     @property
     def idle(self) -> bool:
         return self._wire.status == "I"
+
+    def close(self) -> None:
+        self._wire.close()
+
+
+class DriverConnection(_OverDriver):
+    """A `BenchConnection` through txndb's driver, which needs no other package."""
+
+    def __init__(self, url: str) -> None:
+        try:
+            target = parse_target(_as_libpq_reads(url))
+        except (InterfaceError, ValueError) as error:
+            raise InterfaceError(f"{error} (for all libpq options: pip install 'txndb[psycopg]')") from None
+        super().__init__(finish(TcpDialer(target).open(dict(target.settings), BLOCKING)))
+        self.version = self._wire.parameters.get("server_version", "")
 
     def prepare(self, name: bytes, sql: bytes) -> None:
         finish(self._wire.roundtrip(frontend.parse(name.decode(), sql.decode(), ()) + frontend.SYNC))
@@ -139,11 +146,8 @@ class DriverConnection:
     def copy(self, sql: str, data: bytes) -> None:
         finish(self._wire.copy_in(frontend.query(sql), chunks_of([data])))
 
-    def close(self) -> None:
-        self._wire.close()
 
-
-class DriverChannel:
+class DriverChannel(_OverDriver):
     """A `Channel` that uses txndb's own driver.
 
     With `prepares`, a statement becomes a named prepared statement at its second use. Otherwise it is parsed every
@@ -151,7 +155,7 @@ class DriverChannel:
     """
 
     def __init__(self, wire: Wire, prepares: bool) -> None:
-        self._wire = wire
+        super().__init__(wire)
         self._prepares = prepares
         self._statements = PreparedStatements()
 
@@ -167,14 +171,6 @@ class DriverChannel:
             tls=TlsOptions.of(tls or {}),
         )
         return cls(await TcpDialer(target).open({}, AsyncioWaiter()), rng.random() < 0.5)
-
-    @property
-    def broken(self) -> bool:
-        return self._wire.closed
-
-    @property
-    def idle(self) -> bool:
-        return self._wire.status == "I"
 
     async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
         try:
@@ -196,13 +192,8 @@ class DriverChannel:
         name, parse = (
             self._statements.use((sql, oids)) if self._prepares else ("", frontend.parse("", sql, oids))
         )
-        return (
-            parse
-            + frontend.bind("", name, list(values), tuple(int(oid == BYTEA_OID) for oid in oids))
-            + _DESCRIBE_AND_RUN
-        )
+        formats = tuple(int(oid == BYTEA_OID) for oid in oids)
+        return parse + frontend.bind("", name, list(values), formats) + _DESCRIBE_AND_RUN
 
-    def close(self) -> None:
-        self._wire.close()
-
-    cut = close
+    def cut(self) -> None:
+        self.close()

@@ -8,13 +8,13 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
-from psycopg.pq import TransactionStatus
 
 from txndb.client import Error
 from txndb.tools.connections import CONNECT_TIMEOUT_S, Channel, StatementResult
@@ -29,6 +29,15 @@ def as_our_error(error: psycopg.Error) -> Error:
     return Error(message, sqlstate=error.sqlstate or "", detail=error.diag.message_detail or "")
 
 
+@contextlib.contextmanager
+def _our_errors() -> Iterator[None]:
+    """Convert psycopg's errors. The benchmark's timed statements use a plain `try` instead, which costs nothing."""
+    try:
+        yield
+    except psycopg.Error as error:
+        raise as_our_error(error) from error
+
+
 def _check(result: pq.abc.PGresult) -> int:
     if result.status not in _OK:
         sqlstate = result.error_field(pq.DiagnosticField.SQLSTATE) or b""
@@ -36,16 +45,11 @@ def _check(result: pq.abc.PGresult) -> int:
     return result.ntuples
 
 
-class LibpqConnection:
-    """A `BenchConnection` through libpq, whose blocking calls release the GIL."""
+class _OverLibpq:
+    """A `ClientConnection` through libpq."""
 
-    def __init__(self, url: str) -> None:
-        try:
-            self._connection = psycopg.Connection.connect(url, autocommit=True)
-        except psycopg.Error as error:
-            raise as_our_error(error) from error
-        self._pg = self._connection.pgconn
-        self.version = self._connection.info.parameter_status("server_version") or ""
+    def __init__(self, pg: pq.abc.PGconn) -> None:
+        self._pg = pg
 
     @property
     def broken(self) -> bool:
@@ -54,6 +58,19 @@ class LibpqConnection:
     @property
     def idle(self) -> bool:
         return self._pg.transaction_status == pq.TransactionStatus.IDLE
+
+    def close(self) -> None:
+        self._pg.finish()
+
+
+class LibpqConnection(_OverLibpq):
+    """A `BenchConnection` through libpq, whose blocking calls release the GIL."""
+
+    def __init__(self, url: str) -> None:
+        with _our_errors():
+            self._connection = psycopg.Connection.connect(url, autocommit=True)
+        super().__init__(self._connection.pgconn)
+        self.version = self._connection.info.parameter_status("server_version") or ""
 
     def prepare(self, name: bytes, sql: bytes) -> None:
         _check(self._pg.prepare(name, sql))
@@ -78,17 +95,11 @@ class LibpqConnection:
             raise as_our_error(error) from error
 
     def copy(self, sql: str, data: bytes) -> None:
-        try:
-            with self._connection.cursor().copy(sql.encode()) as copy:
-                copy.write(data)
-        except psycopg.Error as error:
-            raise as_our_error(error) from error
-
-    def close(self) -> None:
-        self._connection.close()
+        with _our_errors(), self._connection.cursor().copy(sql.encode()) as copy:
+            copy.write(data)
 
 
-class LibpqChannel:
+class LibpqChannel(_OverLibpq):
     """A `Channel` over one psycopg connection.
 
     To cover the whole extended protocol, each connection chooses at random when it prepares statements (never, at once
@@ -96,6 +107,7 @@ class LibpqChannel:
     """
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], binary: bool) -> None:
+        super().__init__(connection.pgconn)
         self._connection = connection
         self._binary = binary
 
@@ -104,7 +116,7 @@ class LibpqChannel:
         cls, host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
     ) -> Channel:
         """Log in."""
-        try:
+        with _our_errors():
             connection = await psycopg.AsyncConnection.connect(
                 make_conninfo("", **(tls or {})),
                 host=host,
@@ -115,29 +127,14 @@ class LibpqChannel:
                 connect_timeout=CONNECT_TIMEOUT_S,
                 prepare_threshold=rng.choice(_PREPARE_AFTER),
             )
-        except psycopg.Error as error:
-            raise as_our_error(error) from error
         return cls(connection, rng.random() < 0.5)
 
-    @property
-    def broken(self) -> bool:
-        return self._connection.closed
-
-    @property
-    def idle(self) -> bool:
-        return self._connection.info.transaction_status == TransactionStatus.IDLE
-
     async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
-        try:
+        with _our_errors():
             cursor: psycopg.AsyncRawCursor[Any] = psycopg.AsyncRawCursor(self._connection)
             await cursor.execute(sql.encode(), params or None, binary=self._binary)
             rows = await cursor.fetchall() if cursor.description is not None else []
-        except psycopg.Error as error:
-            raise as_our_error(error) from error
         return StatementResult(cursor.statusmessage or "", rows)
-
-    def close(self) -> None:
-        self._connection.pgconn.finish()
 
     def cut(self) -> None:
         with contextlib.suppress(OSError):  # the connection may have just closed
