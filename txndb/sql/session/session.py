@@ -277,8 +277,13 @@ class Session:
             return self.guard.run(work, since_s, new=source)
         return self.submitter.run_alone(work)
 
-    async def _run(self, source: Source, params: Sequence[Datum]) -> Result:
-        """Run one statement in the current transaction, if any."""
+    async def _run(
+        self, source: Source, params: Sequence[Datum], portal: Portal | None = None, max_rows: int = 0
+    ) -> Result:
+        """Run one statement in the current transaction, if any.
+
+        With a `portal`, it is a query that returns its first `max_rows` rows and stays open.
+        """
         block = self.transactions.current
         result = None
         began_us = self.services.wall_us()
@@ -289,7 +294,11 @@ class Session:
         try:
             if block is not None and block.state.has_failed:
                 self.check_allowed_after_failure(source)
-            result = await self.dispatch(source, params, block)
+            if portal is None:
+                result = await self.dispatch(source, params, block)
+            else:
+                await self.runner.open_portal(portal, block, max_rows)
+                result = await self._read_more(portal, max_rows)
             return result
         except TxndbError as error:
             self.planner.locate(source, error)
@@ -600,12 +609,7 @@ class Session:
         if not final and self.transactions.current is None and not opens_no_implicit_block(node):
             self.transactions.open_implicit()
         if max_rows and isinstance(node, ast.Query):
-            first = None
-            try:
-                first = await self._read_first(portal, max_rows)
-                return first
-            finally:
-                self._record_statistics(source, self.guard.began_us, first)
+            return await self._run(source, portal.params, portal, max_rows)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
             check_same_columns(self.utilities.columns(self, node), portal.columns)
@@ -627,22 +631,6 @@ class Session:
             return portal.answer(max_rows)
         portal.buffer = []
         return result
-
-    async def _read_first(self, portal: Portal, max_rows: int) -> Result:
-        """Return the first rows of a query that stays open between calls."""
-        try:
-            block = self.transactions.current
-            if block is not None and block.state.has_failed:
-                self.check_allowed_after_failure(portal.prepared.source)
-            if block is None:
-                self.transactions.autocommit_text = portal.prepared.source.text
-            else:
-                self.context.label_locks(block, portal.prepared.source.text)
-            await self.runner.open_portal(portal, block, max_rows)
-            return await self._read_more(portal, max_rows)
-        except TxndbError as error:
-            self.planner.locate(portal.prepared.source, error)
-            raise await self.transactions.failed(error) from None
 
     async def _read_more(self, portal: Portal, max_rows: int) -> Result:
         try:
