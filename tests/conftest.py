@@ -13,7 +13,11 @@ from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.support import golden
 
-pytest_plugins = ["tests.support.postgres.plugin", "tests.support.skips"]
+pytest_plugins = [
+    "tests.support.plain_imports",  # It comes first, because the others import txndb.
+    "tests.support.postgres.plugin",
+    "tests.support.skips",
+]
 
 
 def pytest_configure() -> None:

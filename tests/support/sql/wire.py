@@ -235,10 +235,14 @@ def _cell(result: pq.abc.PGresult, row: int, column: int) -> str | None:
 
 
 def run_section(client: Client, statements: list[Statement]) -> dict[tuple[int, str], Outcome]:
-    """Run the statements once in each wire protocol mode. Return the outcomes, keyed by line number and mode."""
+    """Run the statements once in each wire protocol mode, on a new connection to an empty database.
+
+    Return the outcomes, keyed by line number and mode.
+    """
     outcomes: dict[tuple[int, str], Outcome] = {}
     for mode in MODES:
-        client.reset()
+        if outcomes:
+            client.reset()
         for statement in statements:
             if statement.fits(mode):
                 outcomes[statement.line, mode] = client.run(statement, mode)
