@@ -45,12 +45,14 @@ def bucket(endpoint, monkeypatch):
     return "s3://backups"
 
 
+@pytest.mark.slow
 def test_a_missing_s3_object_is_reported_like_a_missing_file(bucket):
     with pytest.raises(SqlError) as caught:
         asyncio.run(open_location(bucket).read("gone"))
     assert caught.value.message == f"could not read {bucket}/gone: No such file or directory"
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_cluster_backup_in_s3_is_restored_into_a_new_cluster(bucket, tmp_path):
     with LocalCluster(tmp_path / "old", 1) as old, LocalCluster(tmp_path / "new", 1) as new:
@@ -139,6 +141,7 @@ def test_s3_upload_carries_a_checksum_and_deletion_uses_a_single_object_request(
     assert proxy.requests == [("PUT", b64encode(sha256(b"data").digest()).decode()), ("DELETE", None)]
 
 
+@pytest.mark.slow
 def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):
     async def run():
         location = open_location(f"{bucket}/prefix", NodeLimits(s3_request_us=150_000))
@@ -158,11 +161,23 @@ def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):
 
 @pytest.mark.parametrize(("status", "is_retried"), [(503, True), (403, False), (400, False)])
 def test_persistent_s3_error_reports_only_status_code_and_message(bucket, proxy, status, is_retried):
+    class CountingLoop(asyncio.SelectorEventLoop):
+        """Its clock advances by a second with each request, and otherwise only by a little at each reading."""
+
+        readings = 0
+
+        def time(self):
+            self.readings += 1
+            return len(proxy.requests) + self.readings * 1e-4
+
     proxy.faults = [status] * 10_000
-    with pytest.raises(
-        SqlError, match=f"could not write {bucket}/a: {status} [A-Za-z ]+: Code: No.$"
-    ) as caught:
-        asyncio.run(open_location(bucket, NodeLimits(s3_retry_us=100_000)).write("a", b""))
+    with (
+        pytest.raises(
+            SqlError, match=f"could not write {bucket}/a: {status} [A-Za-z ]+: Code: No.$"
+        ) as caught,
+        asyncio.Runner(loop_factory=CountingLoop) as runner,
+    ):
+        runner.run(open_location(bucket, NodeLimits(s3_retry_us=5_000_000)).write("a", b""))
     assert (caught.value.code, len(proxy.faults) < 9_999) == ("58030", is_retried)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Iterator
 from random import Random
 from typing import Any
@@ -14,6 +13,7 @@ from hypothesis import strategies as st
 
 from tests.support.checkers.elle_histories import Mops, record, without_results
 from tests.support.fuzz.budget import seeds
+from tests.support.timing import fewer_steps_than
 from txndb.checkers.elle import check_append, check_rw
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Verdict
@@ -30,6 +30,7 @@ def verdicts_at_level(level: str, append: bool, runs: int = 12, **options: Any) 
     return [judge(record(Random(seed), level, append=append, **options), append) for seed in range(runs)]
 
 
+@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=60)
@@ -39,6 +40,7 @@ def test_histories_of_serial_execution_are_judged_strictly_serializable(append: 
     assert verdict.weakest_level == "strict_serializable" and verdict.note == ""
 
 
+@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
@@ -48,6 +50,7 @@ def test_histories_with_stale_reads_are_judged_serializable(append: bool, seed: 
     assert all(anomaly.kind.endswith(("-process", "-realtime")) for anomaly in verdict.anomalies)
 
 
+@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
@@ -75,6 +78,7 @@ def test_histories_without_dirty_writes_satisfy_read_uncommitted(append: bool, s
     assert judge(record(Random(seed), "uncommitted", append=append), append).levels["read_uncommitted"]
 
 
+@pytest.mark.slow
 @LISTS_AND_REGISTERS
 def test_histories_generated_at_a_weak_isolation_level_often_violate_the_next_stronger_level(
     append: bool,
@@ -321,11 +325,10 @@ def test_elle_isolation_verdicts_agree_with_a_brute_force_check_of_small_histori
         assert max(missed.values()) <= max(3, len(chosen) // 150)
 
 
+@pytest.mark.slow
 @LISTS_AND_REGISTERS
 def test_ten_thousand_transactions_are_checked_within_seconds(append: bool) -> None:
-    """Checking 10,000 transactions must take under 20 s of CPU time. It normally takes about one second."""
+    """The limit is about twenty times the usual cost."""
     ops = record(Random(1), "serial", append=append, txns=10_000, sessions=20, keys=100)
-    began = time.process_time()
-    verdict = judge(ops, append)
-    assert verdict.weakest_level == "strict_serializable"
-    assert time.process_time() - began < 20
+    with fewer_steps_than(160_000_000):
+        assert judge(ops, append).weakest_level == "strict_serializable"

@@ -6,6 +6,7 @@ The tests add concurrent transactions and failures (rules W1 to W4).
 from __future__ import annotations
 
 import asyncio
+from unittest import mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from txndb.errors import DiskFullError, LockTimeoutError, SqlError
 from txndb.memory.budget import MemoryScratch
 from txndb.ranges import pacing
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
+from txndb.sql.executor.context import ExecContext
 from txndb.txn.commit import committer, presplit, write_set
 from txndb.txn.commit.participants import Participants
 
@@ -90,6 +92,7 @@ def test_W2_lock_escalation_skips_keys_locked_by_other_transactions_and_tables_w
     assert world.node(2).memory.bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
 def test_W2_rollback_to_a_savepoint_keeps_an_escalated_lock_that_covers_an_earlier_row_lock(level, earlier):
@@ -140,10 +143,13 @@ def test_K11_large_read_committed_update_restarts_if_one_of_its_last_rows_change
     world.execute(other, "BEGIN", "UPDATE t SET v = 1000 WHERE k = 5900")
     large = world.connect(2)
     world.execute(large, "BEGIN ISOLATION LEVEL READ COMMITTED")
-    update = world.start(large.execute("UPDATE t SET v = v + 1"))
-    world.wait(0.5)
-    world.execute(other, "COMMIT")
-    world.finish(update)
+    with mock.patch.object(ExecContext, "restart", autospec=True, side_effect=ExecContext.restart) as restart:
+        update = world.start(large.execute("UPDATE t SET v = v + 1"))
+        world.wait(0.5)
+        assert not update.done() and restart.call_count == 0
+        world.execute(other, "COMMIT")
+        assert world.finish(update).tag == f"UPDATE {ROWS}"
+    assert restart.call_count == 1
     world.execute(large, "COMMIT")
     assert world.at(3, "SELECT sum(v) FROM t") == [(ROWS + 1000,)]
 
@@ -178,6 +184,7 @@ def test_W4_split_that_times_out_does_not_fail_the_commit(monkeypatch):
     assert world.at(3, "SELECT count(*) FROM big") == [(ROWS,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("short_node", [1, 3])
 def test_W4_large_commit_is_refused_if_a_replica_lacks_the_disk_space_to_apply_it(monkeypatch, short_node):
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
@@ -192,6 +199,7 @@ def test_W4_large_commit_is_refused_if_a_replica_lacks_the_disk_space_to_apply_i
     assert world.at(2, LOAD, "SELECT count(*) FROM big") == [(ROWS + 1,)]
 
 
+@pytest.mark.slow
 def test_M6_long_running_transaction_can_commit_writes_to_a_range_in_which_it_held_no_lock(monkeypatch):
     monkeypatch.setattr(write_set, "SMALL_KEYS_MAX", 10)
     monkeypatch.setattr(committer, "RENEWED_AFTER_US", OUTCOME_TTL_US // 10)
@@ -248,6 +256,7 @@ def test_on_update_cascade_fails_if_a_trigger_changes_a_later_child_of_the_same_
         world.at(1, "UPDATE parent SET k = k - 1")
 
 
+@pytest.mark.slow
 def test_large_on_update_cascade_updates_a_child_row_that_a_trigger_changed_in_an_earlier_batch():
     world = world_with_meddling_trigger(children=9000)
     world.at(1, "UPDATE parent SET k = k + 100")

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import gc
-import time
-from collections.abc import Iterator
-
 import pytest
 from hypothesis import given
 
 from tests.support.ranges.lock_items import items, row
 from tests.support.ranges.lock_script import make_txn
+from tests.support.timing import fewer_steps_than
 from txndb.encoding.keys import encode_int
 from txndb.primitives.ids import RangeId
 from txndb.ranges.lockitems import (
@@ -26,17 +23,8 @@ from txndb.ranges.lockitems import (
 from txndb.ranges.locks import LockTable
 from txndb.resources.limits import SCAN_PAGE_ROWS_MAX
 
-TIME_LIMIT_S = 0.05
-"""A generous time limit: one comparison takes well under a millisecond."""
-
-
-@pytest.fixture(autouse=True)
-def _disable_gc() -> Iterator[None]:
-    """Disable garbage collection, so that it does not distort the timings."""
-    gc.collect()
-    gc.disable()
-    yield
-    gc.enable()
+STEPS_MAX = 400_000
+"""The limit for one comparison, in steps of the reference loop. Comparing all pairs of locks would take far more."""
 
 
 def page(numbers: range) -> list[Item]:
@@ -45,16 +33,10 @@ def page(numbers: range) -> list[Item]:
     return [(row(numbers[0]), row(numbers[-1] + 1), SHARED), *held]
 
 
-def timed_conflict_check(a: list[Item], b: list[Item]) -> tuple[bool, float]:
-    """Return whether two lists of locks conflict, and the CPU seconds of the fastest of three checks. The time
-    includes building an `ItemSet` from each list.
-    """
-    taken: list[float] = []
-    for _ in range(3):
-        before = time.thread_time()
-        answer = ItemSet(a).conflicts(ItemSet(b))
-        taken.append(time.thread_time() - before)
-    return answer, min(taken)
+def timed_conflict_check(a: list[Item], b: list[Item]) -> bool:
+    """Return whether two lists of locks conflict. The time limit includes building an `ItemSet` from each list."""
+    with fewer_steps_than(STEPS_MAX):
+        return ItemSet(a).conflicts(ItemSet(b))
 
 
 @given(items, items)
@@ -66,15 +48,13 @@ def test_lock_sets_conflict_exactly_when_a_pair_of_their_locks_conflicts(
 
 def test_lock_conflict_check_between_disjoint_scan_pages_is_fast() -> None:
     count = SCAN_PAGE_ROWS_MAX
-    answer, seconds = timed_conflict_check(page(range(count)), page(range(count, 2 * count)))
-    assert not answer and seconds < TIME_LIMIT_S
+    assert not timed_conflict_check(page(range(count)), page(range(count, 2 * count)))
 
 
 def test_lock_conflict_check_between_interleaved_keys_is_fast() -> None:
     even: list[Item] = [(row(2 * n), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
     odd: list[Item] = [(row(2 * n + 1), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
-    answer, seconds = timed_conflict_check(even, odd)
-    assert not answer and seconds < TIME_LIMIT_S
+    assert not timed_conflict_check(even, odd)
 
 
 def test_scan_page_is_locked_quickly_while_another_transaction_waits_for_a_disjoint_page() -> None:
@@ -87,9 +67,8 @@ def test_scan_page_is_locked_quickly_while_another_transaction_waits_for_a_disjo
     assert a is not None and b is not None and c is not None
     assert table.acquire(a, [(row(5), None, EXCLUSIVE)], "a")
     assert not table.acquire(b, page(range(count)), "b")
-    before = time.thread_time()
-    assert table.acquire(c, page(range(count, 2 * count)), "c")
-    assert time.thread_time() - before < 4 * TIME_LIMIT_S, "locking the page took too long"
+    with fewer_steps_than(4 * STEPS_MAX):
+        assert table.acquire(c, page(range(count, 2 * count)), "c")
 
 
 def test_scan_page_is_locked_quickly_while_other_transactions_hold_many_span_locks() -> None:
@@ -104,9 +83,8 @@ def test_scan_page_is_locked_quickly_while_other_transactions_hold_many_span_loc
         assert table.acquire(reader, [(beyond, beyond + b"\0", SHARED)], number)
     writer = table.open(make_txn("w", 1), b"")
     assert writer is not None
-    before = time.thread_time()
-    assert table.acquire(writer, page(range(SCAN_PAGE_ROWS_MAX)), "w")
-    assert time.thread_time() - before < 4 * TIME_LIMIT_S, "locking the page took too long"
+    with fewer_steps_than(4 * STEPS_MAX):
+        assert table.acquire(writer, page(range(SCAN_PAGE_ROWS_MAX)), "w")
     assert not table.wounded
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -75,6 +77,17 @@ def test_benchmark_raises_a_connection_error_if_the_server_is_unreachable() -> N
     assert error.value.code == "08006"
 
 
+class CountingTime(threading.local):
+    """Replaces the module `time`. Each thread has a clock that advances only when it is read."""
+
+    sleep = staticmethod(time.sleep)
+    now_s = 0.0
+
+    def perf_counter(self) -> float:
+        self.now_s += 0.01
+        return self.now_s
+
+
 @pytest.fixture(scope="module")
 def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     """Yield the node URLs of a cluster that all workloads share."""
@@ -82,15 +95,20 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         yield [node.url for node in cluster.nodes]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "tpcc"])
-def test_each_benchmark_workload_runs_without_an_error(workload: str, urls: list[str]) -> None:
+def test_each_benchmark_workload_runs_without_an_error(
+    workload: str, urls: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("txndb.tools.bench.time", CountingTime())
     result = run_bench(workload, urls, 3, 0.3, 100)
     assert (result.workload, result.clients, result.errors, result.first_error) == (workload, 3, 0, "")
     assert result.transactions > 0
     assert 0 < result.p50_ms <= result.p99_ms
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_tpcc_stays_consistent_at_read_committed_and_its_checks_detect_corrupted_tables(
     urls: list[str],
@@ -110,6 +128,7 @@ def test_tpcc_stays_consistent_at_read_committed_and_its_checks_detect_corrupted
             connection.execute(b"ROLLBACK")
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "demo", "--json", "--seconds", "4"]

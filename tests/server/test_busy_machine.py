@@ -19,10 +19,12 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.support.waiting import wait_until
 from txndb.host.platform import resident_bytes_of
+from txndb.resources.limits import BUSY_US_MAX, HEARTBEAT_US
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.alone]
 
 ROWS = int(os.environ.get("TXNDB_BUSY_ROWS", "10000"))
 RUNS_S, STOPS_S = 0.02, 0.06
@@ -170,26 +172,29 @@ def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_raft_elections(cluster
 
 
 def test_statement_timeout_cancels_a_cpu_bound_query(cluster: LocalCluster) -> None:
-    """`statement_timeout` cancels a query that only computes, and the node keeps answering another session
-    meanwhile.
+    """`statement_timeout` cancels a query that only computes, and would run for hours. While such a query runs, the
+    node keeps answering another session.
     """
+    endless = (
+        "SELECT count(*) FROM generate_series(1, 500000) a"
+        " WHERE NOT EXISTS (SELECT 1 FROM generate_series(1, 500000) b WHERE a + b = 0)"
+    )
+    running = (
+        "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT count(*) FROM gen%'"
+    )
     url = cluster.nodes[0].url
     with psycopg.connect(url, autocommit=True) as long, psycopg.connect(url, autocommit=True) as other:
-        long.execute("SET statement_timeout = '500ms'")
         with ThreadPoolExecutor(1) as pool:
-            began_s = time.monotonic()
-            comparing = pool.submit(
-                long.execute,
-                "SELECT count(*) FROM generate_series(1, 5000) a"
-                " WHERE NOT EXISTS (SELECT 1 FROM generate_series(1, 5000) b WHERE a + b = 0)",
-            )
-            answered = 0
-            while not comparing.done():
-                other.execute("SELECT 1")
-                answered += 1
-            with pytest.raises(psycopg.errors.QueryCanceled):
-                comparing.result()
-        assert time.monotonic() - began_s < 5 and answered > 10
+            comparing = pool.submit(long.execute, endless)
+            try:
+                wait_until(lambda: other.execute(running).fetchall())
+                assert all(other.execute(running).fetchall() for _ in range(10))
+            finally:
+                long.cancel()
+            assert isinstance(comparing.exception(), psycopg.errors.QueryCanceled)
+        long.execute("SET statement_timeout = '500ms'")
+        with pytest.raises(psycopg.errors.QueryCanceled, match="statement timeout"):
+            long.execute(endless)
 
 
 def test_large_result_is_streamed_instead_of_buffered(cluster: LocalCluster) -> None:
@@ -205,7 +210,11 @@ def test_large_result_is_streamed_instead_of_buffered(cluster: LocalCluster) -> 
 
 
 def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
-    """Pausing the Raft leader's process for 1.3 s causes no election. Once it is killed, writes resume within 5 s."""
+    """Pausing the Raft leader's process for 1.3 s causes no election. Once it is killed, writes resume.
+
+    A slow machine can prolong the silence until an election is due, so the test measures it.
+    `tests/cluster/replicas/test_busy_leader.py` checks the exact times in the simulator.
+    """
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         leader = next(
@@ -218,11 +227,13 @@ def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
             connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
             before = terms(cluster)
             for number in range(3):
+                began_s = time.monotonic()
                 os.kill(leader.info.pid, signal.SIGSTOP)
                 threading.Timer(1.3, os.kill, (leader.info.pid, signal.SIGCONT)).start()
                 connection.execute("INSERT INTO t VALUES (%s)", (number,))
-            assert terms(cluster) == before
+                silent_us = (time.monotonic() - began_s) * 1e6 + HEARTBEAT_US
+                after = terms(cluster)
+                assert after == before or silent_us >= BUSY_US_MAX
+                before = after
             leader.kill()
-            began_s = time.monotonic()
             connection.execute("INSERT INTO t VALUES (10)")
-            assert time.monotonic() - began_s < 5

@@ -12,6 +12,8 @@ import socket
 import struct
 import subprocess
 from contextlib import ExitStack, contextmanager
+from itertools import pairwise
+from types import SimpleNamespace
 from urllib.request import urlopen
 
 import pytest
@@ -128,16 +130,20 @@ def test_commit_wait_uses_the_error_measured_by_chronyd_instead_of_a_large_clock
         with txndb.connect(node.url, autocommit=True) as connection:
             connection.execute("CREATE TABLE t (k int PRIMARY KEY)")
             connection.execute("INSERT INTO t VALUES (0)")
-            before_s = metric("txndb_commit_wait_seconds_total")
+            waited_s = [metric("txndb_commit_wait_seconds_total")]
             for key in range(1, 6):
                 connection.execute("INSERT INTO t VALUES (%s)", (key,))
+                waited_s.append(metric("txndb_commit_wait_seconds_total"))
         assert metric("txndb_clock_bound_seconds") == 0.5
         assert 0 < metric("txndb_clock_error_seconds") < 0.05
-        assert metric("txndb_commit_wait_seconds_total") - before_s < 0.5  # the bound would make it 5 s
+        # With the bound, every commit would wait for a second. A slow machine may prolong some of the waits.
+        assert min(after_s - before_s for before_s, after_s in pairwise(waited_s)) < 0.1
 
 
 def test_clock_error_includes_the_reference_clocks_error_and_drift_since_the_last_measurement(monkeypatch):
-    hundred_seconds_ago_us = chrony.time.time_ns() // 1000 - 100_000_000
+    now_ns = chrony.time.time_ns()
+    monkeypatch.setattr(chrony, "time", SimpleNamespace(time_ns=lambda: now_ns, sleep=chrony.time.sleep))
+    hundred_seconds_ago_us = now_ns // 1000 - 100_000_000
     report = chrony.Report(error_us=10.0, reference_us=hundred_seconds_ago_us, is_reference_clock=True)
     monkeypatch.setattr(chrony, "request_report", lambda address: report)
     assert 5_310 <= Chronyd((HOST, free_udp_port()), reference_error_us=300).error_us() < 5_600

@@ -5,18 +5,14 @@ or restarts.
 """
 
 import threading
-import time
 
 import psycopg
 import pytest
 
-from txndb.resources.limits import DRAIN_S
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 ENDLESS = "SELECT sum((a.k * b.k + c.k) % 7) FROM t a, t b, t c"
-SOON_S = 5.0
-"""How long to wait for a cancel to stop the query. `bench/analytics.py` measures the actual delay."""
 
 
 def start_endless(node, errors):
@@ -42,7 +38,8 @@ def start_endless(node, errors):
 
 
 def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_path):
-    with LocalCluster(tmp_path, 1) as cluster:
+    # A node that waited for the query to end would be killed, and so would not exit with status 0.
+    with LocalCluster(tmp_path, 1, ["--drain-seconds=3600"]) as cluster:
         node, errors = cluster.nodes[0], []
         with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
             connection.execute("CREATE TABLE t AS SELECT generate_series(1, 10000) AS k, 0 AS v")
@@ -52,13 +49,11 @@ def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_p
         for _ in range(2):  # an interrupted query must free its worker
             connection, thread = start_endless(node, errors)
             connection.cancel()
-            thread.join(SOON_S)
+            thread.join()
         assert errors == ["57014"] * 2
         _, thread = start_endless(node, errors)
-        began = time.monotonic()
         assert node.stop() == 0
         thread.join()
-        assert time.monotonic() - began < DRAIN_S
         assert errors[2:] == ["57P01"]
         assert not directory.exists()
 

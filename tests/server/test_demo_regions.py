@@ -10,13 +10,13 @@ from click.testing import CliRunner
 from txndb.tools.cli import demo
 
 
+@pytest.mark.slow
 @pytest.mark.process
-def test_multi_region_demo_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> None:
-    """In every region, a commit takes at least the simulated network round trip, and a follower read is faster than a
-    commit.
+def test_multi_region_demo_commits_take_at_least_a_round_trip() -> None:
+    """In every region, a commit takes at least the simulated network round trip.
 
-    Only these bounds are checked, because a busy machine inflates all latencies. `tests/cluster/test_regions.py` checks
-    exact values.
+    Only this bound is checked, because a busy machine inflates all latencies. `tests/cluster/test_regions.py` checks
+    exact values in virtual time, and that a follower read needs no round trip.
     """
     done = CliRunner().invoke(demo, ["--regions", "--json", "--seconds=1"])
     assert done.exit_code == 0, done.output
@@ -24,7 +24,7 @@ def test_multi_region_demo_commits_take_at_least_a_round_trip_and_follower_reads
     assert result["ok"] and result["killed_node"] == 1
     assert [one["round_trip_ms"] for one in result["regions"]] == [60, 60, 80, 130, 130, 60, 60, 80]
     for one in result["regions"]:
-        assert one["commit_ms"] >= one["round_trip_ms"] and one["follower_read_ms"] < one["commit_ms"], one
+        assert one["commit_ms"] >= one["round_trip_ms"] and one["follower_read_ms"] > 0, one
 
 
 @pytest.mark.parametrize("other", ["--grow", "--analytics", "--nodes=5", "--no-kill"])

@@ -10,9 +10,12 @@ import socket
 from contextlib import closing
 from urllib.parse import urlsplit
 
+import pytest
+
 import txndb
 from txndb.pgwire import backend, frontend
 from txndb.server.embedded import open_embedded
+from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError
 from txndb.sql.session.routing import Router
 
 SCHEMA = """DROP SCHEMA IF EXISTS pipelines CASCADE; CREATE SCHEMA pipelines; SET search_path = pipelines;
@@ -88,6 +91,7 @@ def outcomes(replies):
     ]
 
 
+@pytest.mark.slow
 def test_pipeline_gives_the_same_responses_whether_executed_in_bulk_or_one_statement_at_a_time(monkeypatch):
     as_sets = embedded_transcript()
     monkeypatch.setattr(Router, "_fits_set", lambda self, source, block: False)
@@ -101,11 +105,22 @@ def test_pipelines_give_the_same_rows_and_errors_as_postgresql(postgres_url):
     assert list(map(outcomes, embedded_transcript())) == list(map(outcomes, expected))
 
 
-def test_bulk_execution_that_falls_back_to_single_statements_leaves_no_gap_in_a_sequence():
+def test_bulk_execution_that_falls_back_to_single_statements_leaves_no_gap_in_a_sequence(monkeypatch):
+    run, abandoned = ExecutionSet.run, []
+
+    async def run_and_note(self, *args):
+        try:
+            return await run(self, *args)
+        except NotASetError:
+            abandoned.append(self)
+            raise
+
+    monkeypatch.setattr(ExecutionSet, "run", run_and_note)
     with closing(txndb.connect(":memory:", autocommit=True)) as connection:
         connection.execute("CREATE TABLE notes (k serial PRIMARY KEY, body text)")
         # The rows are too large to be held together.
         connection.cursor().executemany("INSERT INTO notes (body) VALUES (repeat('x', %s))", [(700_000,)] * 8)
+        assert len(abandoned) == 1
         connection.execute("INSERT INTO notes DEFAULT VALUES")
         assert connection.execute("SELECT count(*), max(k) FROM notes").fetchall() == [(9, 9)]
 

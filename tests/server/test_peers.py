@@ -18,7 +18,7 @@ from tests.support.server.recorder import WAIT_S, Recorder
 from txndb.cluster.wire.packets import PacketReader
 from txndb.primitives.ids import NodeId
 from txndb.server.peers.handshake import MAGIC, VERSION, Welcome, encode_welcome
-from txndb.server.peers.links import COALESCE_BYTES_MAX, WRITE_HIGH_WATER_BYTES
+from txndb.server.peers.links import COALESCE_BYTES_MAX, CONNECT_TIMEOUT_S, WRITE_HIGH_WATER_BYTES
 from txndb.server.peers.transport import ServerTransport
 
 CLUSTER = b"c" * 16
@@ -148,15 +148,20 @@ def test_handshake_rejection_is_not_logged_if_the_peer_is_still_starting() -> No
     run(scenario)
 
 
-def test_dns_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated(monkeypatch) -> None:
-    monkeypatch.setattr("txndb.server.peers.links.CONNECT_TIMEOUT_S", 0.2)
+def test_dns_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated() -> None:
     lookups = []
 
     class SlowResolver(asyncio.SelectorEventLoop):
+        skipped_s = 0.0
+
+        def time(self):
+            return super().time() + self.skipped_s
+
         async def getaddrinfo(self, host, port, **options):
             if host == "slow.test":
                 lookups.append(host)
-                await asyncio.sleep(0.5)
+                self.skipped_s += 2 * CONNECT_TIMEOUT_S
+                await asyncio.sleep(0.01)  # Let the timers fire that are due now.
             return await super().getaddrinfo("127.0.0.1", port, **options)
 
     class CallerByName(Caller):
@@ -167,7 +172,7 @@ def test_dns_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated(
     async def scenario() -> None:
         caller = CallerByName()
         try:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(WAIT_S + 2 * CONNECT_TIMEOUT_S):
                 (await caller.connect()).close()
             assert lookups == ["slow.test"]
         finally:

@@ -23,9 +23,9 @@ from tests.support.waiting import wait_until
 from txndb.errors import StoreError
 from txndb.server.main import ReadyInfo
 from txndb.testing.cluster import free_port
-from txndb.tools.localcluster import LocalCluster, LocalNode
+from txndb.tools.localcluster import START_TIMEOUT_S, LocalCluster, LocalNode
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def test_node_starts_serves_http_and_exits_with_status_zero(node: LocalNode) -> 
     info = node.info
     assert info.node == 1
     assert info.pid == (node.process.pid if node.process else 0)
-    assert info.start_s < 10
+    assert 0 < info.start_s < START_TIMEOUT_S
     assert "200 OK" in page(node, "/healthz")
     assert "200 OK" in page(node, "/readyz")
     assert "txndb_serving 1.0" in page(node, "/metrics")

@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import msgspec
 import pytest
 
-from txndb.sim.run import Request, run_seed
+from txndb.errors import TxndbError
+from txndb.errors.sqlstate import SqlState
+from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import SHORT_VERSIONS_US
+from txndb.sim.replication_link import ReplicationLink
+from txndb.sim.run import NODE_PARTS, Request, run_options, run_seed
+from txndb.sim.world import World
+from txndb.sql.replication import slots
+from txndb.txn.commit import write_set
 
 KV = "tests.support.sim.kv_node:kv_parts"
 
@@ -21,30 +33,74 @@ def _check(request: Request, seed: int) -> None:
     assert report.operations["ok"] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [101, 102])
 def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, parts=KV), seed)
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=pytest.mark.slow if seed > 1 else pytest.mark.representative)
+        for seed in range(1, 6)
+    ],
+)
 def test_database_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=2.0), seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [101, 102])
 def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
 
-def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsynchronized() -> None:
-    report, _ = run_seed(Request(seconds=3.0), 90208)
+@pytest.mark.slow
+def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsynchronized(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    on_fatal, refusals = World._on_fatal, []
+
+    def note_refusal(world: World, host: SimHost, error: BaseException) -> None:
+        if "the clocks of the members cannot be bounded" in str(error) and not host.clock.beyond:
+            refusals.append(error)
+        on_fatal(world, host, error)
+
+    monkeypatch.setattr(World, "_on_fatal", note_refusal)
+    _check(Request(seconds=3.0), 90208)
+    assert refusals, "no join is refused with this seed any more"
+
+
+@pytest.mark.slow
+def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    first_position, command = slots.first_position, ReplicationLink.command
+    delays_s, codes = [SHORT_VERSIONS_US / 1e6 + 2], []
+
+    async def delay_the_first_slot(*args: Any) -> int:
+        position = await first_position(*args)
+        if delays_s:
+            await asyncio.sleep(delays_s.pop())
+        return position
+
+    async def note_errors(link: ReplicationLink, text: str) -> Any:
+        try:
+            return await command(link, text)
+        except TxndbError as error:
+            codes.append((text.split()[0], error.code))
+            raise
+
+    monkeypatch.setattr(slots, "first_position", delay_the_first_slot)
+    monkeypatch.setattr(ReplicationLink, "command", note_errors)
+    drawn = Request(workload="unique-ids", faults="none", nodes=3, seconds=7.0).options(1)
+    report, _ = run_options(msgspec.structs.replace(drawn, streams=True, clients=1), NODE_PARTS)
     assert report.ok, report.violation
+    assert ("CREATE_REPLICATION_SLOT", SqlState.SNAPSHOT_TOO_OLD) in codes
 
 
-def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept() -> None:
-    _check(Request(seconds=6.0), 410)
-
-
+@pytest.mark.slow
 def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -52,11 +108,20 @@ def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_s
     as large transactions are.
     """
     monkeypatch.setattr("txndb.txn.commit.write_set.ENTRY_WRITES_MAX", 1)
+    split, entry_counts = write_set.split_into_entries, []
+
+    def count_entries(*args: Any, **options: Any) -> Iterator[Any]:
+        for count, entry in enumerate(split(*args, **options), 1):
+            entry_counts.append(count)
+            yield entry
+
+    monkeypatch.setattr(write_set, "split_into_entries", count_entries)
     report, _ = run_seed(Request(seconds=3.0, faults="database"), 9)
     assert report.ok, report.violation
-    assert report.faults["split"] > 0
+    assert report.faults["split"] > 0 and max(entry_counts) > 1
 
 
+@pytest.mark.slow
 def test_simulation_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):

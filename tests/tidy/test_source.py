@@ -10,6 +10,10 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 FUNCTION_STATEMENTS_MAX = 60
 LINE_CHARS_MAX = 120
@@ -161,9 +165,14 @@ def test_source_has_no_empty_except_blocks() -> None:
 
 
 def test_tests_do_not_sleep() -> None:
-    """A test must wait for the condition it needs, because a fixed `time.sleep` cannot guarantee that condition."""
+    """A test must wait for the condition it needs, because a fixed `time.sleep` cannot guarantee that condition.
+
+    Only the helper that waits for a condition may pause between its checks.
+    """
     sleepers = []
     for path in modules("tests"):
+        if name(path) == "tests/support/waiting.py":
+            continue
         for node in nodes(path):
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep":
                 sleepers.append(f"{name(path)}:{node.lineno}")

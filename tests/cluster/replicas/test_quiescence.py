@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.primitives.ids import RangeId
+from txndb.raft.core import Raft
 from txndb.sim.run import Request, run_seed
 
 
@@ -81,7 +82,17 @@ def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> No
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
+@pytest.mark.slow
 def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 1)
+    quiesce, quiesced = Raft.quiesce, []
+
+    def note(raft: Raft, *args: object) -> object:
+        result = quiesce(raft, *args)
+        quiesced.append(raft.quiesced)
+        return result
+
+    monkeypatch.setattr(Raft, "quiesce", note)
     report, _ = run_seed(Request(seconds=4), 3)
     assert report.ok, report.violation
+    assert any(quiesced)

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.golden import golden_paths, run_golden_text
 from tests.support.sql.harness import Database, error_of, new_session, outcome, run_async
+from tests.support.timing import fewer_steps_than
 from txndb.sql.optimizer.rules import RULES
 from txndb.sql.session.session import Session
 from txndb.workloads.paths import WAYS, set_up_statements
@@ -53,6 +54,7 @@ async def _explain(session: Session, text: str) -> str:
     return "\n".join(row[0] or "" for row in found.rows or [])
 
 
+@pytest.mark.slow
 @pytest.mark.golden
 def test_plans_match_the_golden_files() -> None:
     with asyncio.Runner() as runner:
@@ -125,7 +127,7 @@ def test_pushing_a_limit_through_subqueries_does_not_grow_the_sort_expression_ex
 
     async def run() -> None:
         session = await Database().session()
-        await session.execute("SET statement_timeout = '10s'")
-        assert (await outcome(session, f"{query} ORDER BY k DESC LIMIT 1")).rows == [["3"]]
+        with fewer_steps_than(80_000_000):
+            assert (await outcome(session, f"{query} ORDER BY k DESC LIMIT 1")).rows == [["3"]]
 
     run_async(run())

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 import re
-import time
 from collections.abc import Callable
 from decimal import Context, Decimal
 from random import Random
 
 import pytest
 
+from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
 from txndb.sql.functions import arrays
 from txndb.sql.functions import math as math_functions
@@ -23,15 +23,13 @@ from txndb.sql.types.text import strings
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
 
 LARGEST = Decimal("1e131071")
-CPU_S_MAX = 0.5
+STEPS_MAX = 4_000_000
 
 
 def assert_fast(work: Callable[[], object]) -> object:
-    """Return the result of `work`, and assert that it took less than `CPU_S_MAX` seconds of CPU time."""
-    began_s = time.thread_time()
-    result = work()
-    assert time.thread_time() - began_s < CPU_S_MAX
-    return result
+    """Return the result of `work`, and assert that it took less time than `STEPS_MAX` steps of a reference loop."""
+    with fewer_steps_than(STEPS_MAX):
+        return work()
 
 
 def test_arithmetic_on_huge_numerics_is_fast() -> None:
@@ -128,6 +126,7 @@ def _naive(pattern: str, value: str) -> bool:
     return re.fullmatch("".join(parts.get(c) or re.escape(c) for c in pattern), value, re.DOTALL) is not None
 
 
+@pytest.mark.slow
 def test_like_and_ilike_agree_with_an_equivalent_regex() -> None:
     rng = Random(1)
     for _ in range(20_000):

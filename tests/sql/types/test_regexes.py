@@ -5,14 +5,14 @@ The results of ordinary matches are tested in `tables/regexes.txt`.
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
+from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
 from txndb.sql.types import regexes
 from txndb.sql.types.text import patterns, regexfns
 
+STEPS_MAX = 2_500_000
 LONG = "a" * 20_000
 TOO_SLOW = (
     "(a+)+b",
@@ -30,31 +30,28 @@ TOO_COMPLEX = (
 )
 
 
-@pytest.fixture(autouse=True)
-def _short_matches(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def short_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (regexes, patterns):
-        monkeypatch.setattr(module, "MATCH_S_MAX", 0.02)
+        monkeypatch.setattr(module, "MATCH_S_MAX", 0.005)
 
 
 @pytest.mark.parametrize("pattern", TOO_SLOW)
-def test_catastrophic_backtracking_times_out(pattern: str) -> None:
+def test_catastrophic_backtracking_times_out(pattern: str, short_matches: None) -> None:
     for call in (regexes.regex_match, regexfns.substring, regexfns.regexp_split_to_array):
-        began_s = time.thread_time()
-        with pytest.raises(SqlError) as raised:
+        with fewer_steps_than(STEPS_MAX), pytest.raises(SqlError) as raised:
             call(LONG, pattern)
         assert raised.value.code == "54001"
-        assert time.thread_time() - began_s < 0.3
 
 
 @pytest.mark.parametrize("pattern", TOO_COMPLEX, ids=range(len(TOO_COMPLEX)))
 def test_patterns_too_complex_to_compile_are_rejected(pattern: str) -> None:
-    began_s = time.thread_time()
-    with pytest.raises(SqlError) as raised:
+    with fewer_steps_than(STEPS_MAX), pytest.raises(SqlError) as raised:
         regexes.regex_match("a", pattern)
-    assert (raised.value.code, time.thread_time() - began_s < 0.3) == ("2201B", True)
+    assert raised.value.code == "2201B"
 
 
-def test_slow_like_pattern_times_out() -> None:
+def test_slow_like_pattern_times_out(short_matches: None) -> None:
     with pytest.raises(SqlError) as raised:
         patterns.like("a" * 1_000_000, "%" + "a_" * 2000 + "b%")
     assert raised.value.code == "54001"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 import signal
 import time
 from collections.abc import Callable
@@ -16,7 +17,8 @@ RATIO_MAX = 3 * GROWTH
 The ratio is about 8 for a linear algorithm, and about 64 for a quadratic one.
 """
 NEGLIGIBLE_S = 0.001
-BOUND_S = 1.0
+SHORT_S_MAX = 0.125
+"""If the shorter input takes longer than this, both inputs are shortened, so that the measurement ends soon."""
 
 
 class Pumped(NamedTuple):
@@ -38,36 +40,45 @@ def _interrupt(*_: object) -> None:
     raise _TooSlowError
 
 
-def _seconds(function: Callable[[str], object], text: str) -> float:
-    signal.setitimer(signal.ITIMER_VIRTUAL, BOUND_S)
+def _seconds(function: Callable[[str], object], text: str, limit_s: float) -> float:
+    """Return the CPU time of a call, or infinity if it was interrupted at `limit_s`."""
     try:
-        start = time.thread_time()
-        function(text)
-        return time.thread_time() - start
-    finally:
-        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        try:
+            signal.setitimer(signal.ITIMER_VIRTUAL, limit_s)
+            start = time.thread_time()
+            function(text)
+            return time.thread_time() - start
+        finally:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+    except _TooSlowError:
+        return math.inf
+
+
+def _grows_too_fast(function: Callable[[str], object], family: Pumped, repeats: int) -> bool:
+    short_s = _seconds(function, family.text(repeats), SHORT_S_MAX)
+    if short_s < NEGLIGIBLE_S:
+        return False
+    while short_s == math.inf:
+        repeats //= GROWTH
+        if not repeats:
+            return True
+        short_s = _seconds(function, family.text(repeats), SHORT_S_MAX)
+    allowed_s = RATIO_MAX * max(short_s, NEGLIGIBLE_S)
+    return _seconds(function, family.text(repeats * GROWTH), allowed_s) >= allowed_s
 
 
 def is_superlinear(function: Callable[[str], object], family: Pumped, repeats: int = REPEATS) -> bool:
     """Return whether the CPU time of `function` grows faster than linearly with the length of its input.
 
     It times the function on a short and a long string from the template `family`. To rule out noise, the long string
-    must be disproportionately slow three times in a row. A call that exceeds the time limit `BOUND_S` also counts as
-    superlinear.
+    must be disproportionately slow three times in a row.
     """
     was_collecting = gc.isenabled()
     gc.disable()  # The time of a collection depends on what other tests have left in memory.
     previous = signal.signal(signal.SIGVTALRM, _interrupt)
     try:
-        for count in range(repeats, repeats + 3):  # Vary the text to avoid cache hits.
-            short_s = _seconds(function, family.text(count))
-            if short_s < NEGLIGIBLE_S:
-                return False
-            if _seconds(function, family.text(count * GROWTH)) < RATIO_MAX * short_s:
-                return False
-        return True
-    except _TooSlowError:
-        return True
+        counts = range(repeats, repeats + 3)  # Vary the text to avoid cache hits.
+        return all(_grows_too_fast(function, family, count) for count in counts)
     finally:
         signal.signal(signal.SIGVTALRM, previous)
         if was_collecting:

@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
+from tests.support.timing import assert_fewer_steps
 from txndb.errors import SqlError
 from txndb.sql.functions import resolve_aggregate, resolve_function, resolve_operator
 from txndb.sql.types import (
@@ -43,8 +44,8 @@ from txndb.sql.types.zones import zone_by_name
 NOW_US = 757_382_400_000_000
 """The fixed current time of the test cases: 2024-01-01 00:00 UTC, in microseconds since 2000-01-01."""
 
-CALL_S_MAX: Final = 1.0
-"""The CPU time limit, in seconds, for evaluating one test expression.
+CALL_STEPS_MAX: Final = 8_000_000
+"""The CPU time limit, in steps of the reference loop, for evaluating one test expression.
 
 A node runs all statements on one thread, so a slow built-in function would stall it. The slowest test case normally
 takes a tenth of this limit.
@@ -144,9 +145,7 @@ def evaluate(case: Case, zone: str = "UTC") -> str:
     except SqlError as error:
         answer = f"error {error.code}: {error.message}"
     took_s = time.thread_time() - began_s - ctx.repeated_s
-    assert max(took_s, ctx.repeated_s) < CALL_S_MAX, (
-        f"the evaluation took {took_s:.1f} s, and its cross-check {ctx.repeated_s:.1f} s"
-    )
+    assert_fewer_steps(max(took_s, ctx.repeated_s), CALL_STEPS_MAX)
     return answer
 
 

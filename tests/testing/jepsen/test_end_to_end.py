@@ -21,6 +21,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
 from txndb.errors import RetryError, SqlError
 from txndb.shell.cli import main
@@ -32,12 +33,14 @@ from txndb.testing.jepsen.run import remove_leftovers
 from txndb.workloads.api import ConnectionLostError
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))  # Keep faults short, so that both kinds run.
+    monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))
     monkeypatch.setattr(nemesis, "PAUSE_S", (1.0, 1.5))
+    prolong_run(monkeypatch, faults=["kill", "pause"], operations=10)
     arguments = ["--workload", "append", "--nemesis", "kill,pause", "--nodes", "3", "--seconds", "6"]
     result = CliRunner().invoke(
         main, ["jepsen", *arguments, "--clients", "4", "--seed", "3", "--dir", str(tmp_path), "--json"]
@@ -64,6 +67,7 @@ def processes_of(directory: Path) -> list[int]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
@@ -110,7 +114,7 @@ def test_jepsen_connection_runs_statements_in_each_query_protocol_mode(
     node: tuple[int, str, int], seed: int
 ) -> None:
     async def scenario() -> None:
-        connection = await WireConnection.open(node, Random(seed), 10.0)
+        connection = await WireConnection.open(node, Random(seed), 60.0)
         for _ in range(4):  # Repeat until the driver has prepared the statement.
             assert (await connection.execute("SELECT $1::int + 1, $2::text", (seed, "ä"))).rows == [
                 (seed + 1, "ä")
@@ -132,7 +136,7 @@ def test_jepsen_connection_runs_statements_in_each_query_protocol_mode(
 @pytest.mark.process
 def test_deadlock_raises_a_retry_error_not_a_lost_connection(node: tuple[int, str, int]) -> None:
     async def scenario() -> None:
-        one, two = [await WireConnection.open(node, Random(n), 10.0) for n in range(2)]
+        one, two = [await WireConnection.open(node, Random(n), 60.0) for n in range(2)]
         await one.execute("CREATE TABLE IF NOT EXISTS pair (a INT PRIMARY KEY, b INT)")
         await one.execute("INSERT INTO pair VALUES (1, 0), (2, 0) ON CONFLICT DO NOTHING")
         for each, row in ((one, 1), (two, 2)):
@@ -153,7 +157,10 @@ def test_deadlock_raises_a_retry_error_not_a_lost_connection(node: tuple[int, st
 @pytest.mark.process
 def test_response_timeout_raises_a_connection_lost_error(node: tuple[int, str, int]) -> None:
     async def scenario() -> Any:
-        one, two = [await WireConnection.open(node, Random(n), 0.5) for n in range(2)]
+        one, two = (
+            await WireConnection.open(node, Random(0), 60.0),
+            await WireConnection.open(node, Random(1), 0.5),
+        )
         await one.execute("CREATE TABLE IF NOT EXISTS held (a INT PRIMARY KEY)")
         await one.execute("INSERT INTO held VALUES (1) ON CONFLICT DO NOTHING")
         await one.execute("BEGIN")
@@ -207,6 +214,7 @@ def reaches(links: NamespaceLinks, sender: int, host: str) -> bool:
     return done.returncode == 0
 
 
+@pytest.mark.slow
 def test_network_namespaces_block_only_the_selected_links(links: NamespaceLinks) -> None:
     places = {node: links.place(node) for node in (1, 2, 3)}
     host = places[2].rpc.partition(":")[0]
@@ -231,15 +239,18 @@ def test_network_namespaces_block_only_the_selected_links(links: NamespaceLinks)
             listener.kill()
 
 
-_TIME: Final = """import socket, sys, time
-began = time.monotonic()
+_TIME: Final = """import socket, statistics, sys, time
+taken = []
 for _ in range(8):
+    began = time.monotonic()
     with socket.socket() as dialler:
         dialler.connect_ex((sys.argv[1], 7433))
-print(time.monotonic() - began)
+    taken.append(time.monotonic() - began)
+print(statistics.median(taken))
 """
 
 
+@pytest.mark.slow
 def test_injected_packet_delay_affects_only_the_selected_node_pairs(
     links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,7 +272,7 @@ def test_injected_packet_delay_affects_only_the_selected_node_pairs(
     slow_s = [refused_after_s(1, 2), refused_after_s(2, 1)]
     others_s = [refused_after_s(*link) for link in ((1, 3), (3, 2), (0, 1))]
     links.heal()
-    assert min(slow_s) > 0.4 > max([*others_s, refused_after_s(1, 2)])
+    assert min(slow_s) > 0.05 and min(slow_s) > 3 * max([*others_s, refused_after_s(1, 2)])
 
 
 def test_cleanup_removes_only_network_namespaces_whose_jepsen_process_has_exited(

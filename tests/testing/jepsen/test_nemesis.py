@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,7 +15,9 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
+from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
+from tests.support.waiting import wait_until
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.shell.cli import main
 from txndb.testing.jepsen import nemesis
@@ -25,7 +26,10 @@ from txndb.testing.jepsen.links import halves
 from txndb.testing.jepsen.namespaces import NamespaceLinks, run
 from txndb.testing.jepsen.plan import unavailable
 
+pytestmark = pytest.mark.slow
+
 DELAY_S: Final = 0.1
+CLIENTS: Final = 4
 
 
 def dropped_packets(fleet: Fleet) -> float:
@@ -101,29 +105,10 @@ def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
     return effects
 
 
-def run_until_all_faults_complete(kinds, monkeypatch):
-    """Make `txndb jepsen` run for up to 90 s longer, until each kind of fault has been injected and ended once."""
-    left, none_left = set(kinds), threading.Event()
-    end, stop = nemesis.Journal.end, nemesis.Nemesis.stop
-
-    def on_end(journal, entry):
-        end(journal, entry)
-        left.discard(entry.kind)
-        if not left:
-            none_left.set()
-
-    def stop_later(self):
-        none_left.wait(90)
-        stop(self)
-
-    monkeypatch.setattr(nemesis.Journal, "end", on_end)
-    monkeypatch.setattr(nemesis.Nemesis, "stop", stop_later)
-
-
 def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int) -> tuple[int, Any]:
     """Run one round of `txndb jepsen`, and return its exit status and report."""
     arguments = ["--workload", workload, "--nemesis", kinds, "--nodes", str(nodes), "--seconds", str(seconds)]
-    arguments += ["--clients", "4", "--seed", "3", "--dir", str(directory), "--json"]
+    arguments += ["--clients", str(CLIENTS), "--seed", "3", "--dir", str(directory), "--json"]
     result = CliRunner().invoke(main, ["jepsen", *arguments])
     return result.exit_code, msgspec.json.decode(result.stdout)
 
@@ -143,7 +128,7 @@ def test_each_injected_fault_takes_effect_without_causing_a_consistency_violatio
     require(Capability.NETWORK_FAULTS)
     if missing := unavailable([*kinds, "loss"]):
         pytest.skip("; ".join(missing.values()))
-    run_until_all_faults_complete(kinds, monkeypatch)
+    prolong_run(monkeypatch, faults=kinds, operations=20)
     code, report = jepsen(tmp_path, workload, ",".join(kinds), 3, 4)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == set(kinds)
@@ -162,6 +147,16 @@ def test_injected_network_delay_slows_every_write(
     """
     monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # Use one fault, long enough for many writes.
     monkeypatch.setattr(nemesis, "_some_links", lambda context: halves([1], [2, 3]) + halves([2], [3]))
+    succeeded = prolong_run(monkeypatch, faults=["delay"], operations=20)
+    hold = nemesis.FaultContext.hold
+
+    def hold_until_a_write_has_begun_and_ended(context: nemesis.FaultContext) -> None:
+        context.wait(2 * DELAY_S)
+        before = succeeded["write"]
+        hold(context)
+        wait_until(lambda: context.is_over or succeeded["write"] > before + CLIENTS)
+
+    monkeypatch.setattr(nemesis.FaultContext, "hold", hold_until_a_write_has_begun_and_ended)
     code, report = jepsen(tmp_path, "register", "delay", 3, 3)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == {"delay"}
@@ -215,6 +210,7 @@ def test_jepsen_reports_a_violation_if_a_commit_response_from_a_healthy_node_is_
             return cursor
 
     monkeypatch.setattr(psycopg, "AsyncRawCursor", LossyCursor)
+    prolong_run(monkeypatch, faults=[], operations=40)
     code, report = jepsen(tmp_path, "bank", "none", 1, 3)
     assert (code, report["ambiguous"], report["operations"]["info"]) == (1, 2, 2), report
     violations = report["rounds"][0]["violations"]
