@@ -1,6 +1,6 @@
 # Two commands do everything on a machine that has Python >= 3.11 and make:
 #   make demo    a three-node cluster that loses its leader under load
-#   make test    all tests that need neither a PostgreSQL server nor the Git history
+#   make test    the quick tests, which take about four minutes on two cores
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
 # runs txndb faster than a default build from source, such as pyenv's.
@@ -29,7 +29,7 @@ LIVE := live_postgres or old_releases
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-live records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-alone test-all test-live records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -51,7 +51,18 @@ docs: $(STAMP)
 	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
-	$(PYTEST) -m 'not ($(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
+
+test-slow: $(STAMP)
+	$(PYTEST) -m 'slow and not (alone or $(LIVE))' $(PYTEST_ARGS)
+	$(MAKE) test-alone
+
+# These tests load the machine, so no other worker runs beside them.
+test-alone: $(STAMP)
+	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0
+
+test-all: test
+	$(MAKE) test-slow
 
 test-live: $(STAMP)
 	$(PYTEST) -m '$(LIVE) or recorded' --postgres=check $(PYTEST_ARGS)

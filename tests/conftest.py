@@ -17,6 +17,7 @@ pytest_plugins = [
     "tests.support.plain_imports",  # It comes first, because the others import txndb.
     "tests.support.postgres.plugin",
     "tests.support.skips",
+    "tests.support.slow",
 ]
 
 

@@ -22,6 +22,7 @@ def embedded():
         yield conn
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
@@ -29,6 +30,7 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
     assert (result.stdout, result.stderr) == ("4\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
     pytest.importorskip("duckdb")

@@ -51,6 +51,7 @@ def test_url_is_parsed_into_hosts_path_and_database(
     assert (target.hosts, target.path, target.database) == (hosts, path, database)
 
 
+@pytest.mark.slow
 def test_rows_and_table_definitions_persist_after_the_sqlalchemy_engine_is_disposed(tmp_path: Path) -> None:
     values = {
         "balance": Decimal("12345678901234567890.12"),

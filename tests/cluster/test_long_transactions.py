@@ -41,6 +41,7 @@ def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_c
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
+@pytest.mark.slow
 def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) -> None:
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
@@ -77,6 +78,7 @@ def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> 
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
+@pytest.mark.slow
 def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

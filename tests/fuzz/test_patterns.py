@@ -13,6 +13,8 @@ from tests.support.fuzz.growth import is_superlinear
 from tests.support.fuzz.patterns import Use, all_uses, hard_texts
 from txndb.sql.copy.layout import Layout
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE_LOCALS = {
     "layout": Layout(csv=True, delimiter=",", null="", quote='"', escape='"', header=False, encoding=None),
     "delimiter": ",",

@@ -36,6 +36,7 @@ async def member(number, certificates):
         await transport.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make_certificate", "reason"),
     [
@@ -85,6 +86,7 @@ def test_rpc_works_over_tls_but_cannot_bypass_it_through_the_grpc_unix_socket(tm
 
 
 @pytest.mark.process
+@pytest.mark.representative
 def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path)) as cluster:
         first, second, _ = cluster.nodes
@@ -100,6 +102,7 @@ def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
             node.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "joiner", "message", "hint"),
     [

@@ -10,7 +10,7 @@ import pytest
 from tests.support.server.security import TOKEN
 from txndb.client import connect
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 def basic(pair):

@@ -45,6 +45,7 @@ def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:
     assert [variant for variant in variants if variant.get() is variant.value] == []
 
 
+@pytest.mark.slow
 def test_production_code_does_not_mention_canaries() -> None:
     root = Path(txndb.__file__).parent
     product = [
@@ -108,6 +109,7 @@ def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None
     assert True in racing and False in racing
 
 
+@pytest.mark.slow
 def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
     done = CliRunner().invoke(main, asked)
@@ -115,6 +117,7 @@ def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     assert "| checker of unique-ids |" in done.stdout
 
 
+@pytest.mark.slow
 def test_untruncated_raft_log_of_an_idle_range_is_detected() -> None:
     request = Request()
     seeds = [seed for seed in range(19, 100) if request.options(seed).raft.log_bytes_max < 100_000]

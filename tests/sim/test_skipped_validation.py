@@ -10,6 +10,8 @@ import pytest
 from txndb.sim.run import Request, run_seed
 from txndb.sim.watchers.promises import WatchedReplica
 
+pytestmark = pytest.mark.slow
+
 Shape = dict[str, Any]
 
 

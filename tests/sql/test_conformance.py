@@ -18,6 +18,7 @@ SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]
 """The scripts that also run on PostgreSQL, because they use no txndb-specific features."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda p: p.stem)
 def test_conformance_script_passes_on_txndb(path: Path) -> None:
     async def run() -> list[str]:

@@ -162,6 +162,7 @@ def dropped_after_parsing() -> Iterator[str]:
         yield from (f"{node.__name__}.{name}" for name in node.__annotations__ if name not in read)
 
 
+@pytest.mark.slow
 def test_every_syntax_option_is_used_or_declared_as_ignored() -> None:
     dropped = {*dropped_by_the_parser(), *dropped_after_parsing()}
     meaningful = {
@@ -170,6 +171,7 @@ def test_every_syntax_option_is_used_or_declared_as_ignored() -> None:
     assert meaningful == set(declared("syntax"))
 
 
+@pytest.mark.slow
 def test_every_setting_is_used_or_declared_as_ignored() -> None:
     texts = {
         node.value.lower()

@@ -7,6 +7,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from tests.support.waiting import wait_until
 from txndb.storage.engine import WriteBatch
 from txndb.storage.rocks import RocksEngine
@@ -33,6 +35,7 @@ def load_and_delete(path: Path, value_bytes: int, *, as_span: bool) -> RocksEngi
     return engine
 
 
+@pytest.mark.slow
 def test_disk_space_is_reclaimed_after_point_and_range_deletions(tmp_path: Path) -> None:
     """The cases run together, because RocksDB measures the age of its files on the real clock."""
     load_and_delete(tmp_path / "restarted", 1000, as_span=False).close()

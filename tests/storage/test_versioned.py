@@ -77,6 +77,7 @@ def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: i
             assert max(timestamps[key] for key in keys) <= page.max_version_ts <= ts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restarts_and_gc(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

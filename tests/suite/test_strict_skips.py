@@ -15,6 +15,7 @@ skips.is_available = lambda capability: capability is not skips.Capability.GIT_H
 HEADER = "import pytest\nfrom tests.support.skips import Capability, require\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "is_expected"),
     [

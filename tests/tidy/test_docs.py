@@ -15,7 +15,11 @@ import re
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from txndb.sql.catalog.parameters import SETTINGS
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
 TOPS = ("txndb", "tests", "docs", "bench", "sql", "cluster", ".ci")

@@ -10,6 +10,8 @@ import pytest
 
 from txndb.errors.sqlstate import SqlState
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = Path(__file__).resolve().parents[2] / "txndb"
 CORE_PACKAGES = ("txn", "ranges", "cluster", "sql/session", "sql/optimizer")
 VAGUE_NAMES = {"found", "made", "one"}

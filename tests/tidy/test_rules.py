@@ -9,6 +9,10 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/architecture/rules.md"
 RULE_ID = r"[A-Z][1-9]\d?"

@@ -16,6 +16,7 @@ TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 OR
 LOCKS = "the transaction takes locks, or has written to one of the tables"
 
 
+@pytest.mark.slow
 def test_columnar_query_on_every_replica_sees_the_latest_commit():
     world = with_table()
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (10)")
@@ -26,6 +27,7 @@ def test_columnar_query_on_every_replica_sees_the_latest_commit():
         assert outcome(world, reader, ROWS) == [node]
 
 
+@pytest.mark.slow
 def test_columnar_copies_are_used_only_by_non_locking_reads_of_tables_the_transaction_has_not_written():
     world = with_table(started=1)
     world.at(1, "CREATE TABLE other (k int)")
@@ -77,6 +79,7 @@ def _create_query_tables(world):
     )
 
 
+@pytest.mark.slow
 def test_fully_and_partly_columnar_queries_match_the_row_engine():
     world = with_table(started=1)
     _create_query_tables(world)
@@ -181,6 +184,7 @@ SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
 GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 
 
+@pytest.mark.slow
 def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
     world = _five_nodes()
     _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
@@ -212,6 +216,7 @@ def fragments(monkeypatch):
     return executed
 
 
+@pytest.mark.slow
 def test_followers_compute_partial_aggregates(fragments):
     world = _five_nodes()
     leaseholders = _place(world, *SPREAD)
@@ -232,6 +237,7 @@ def test_followers_compute_partial_aggregates(fragments):
         on_columns(world, connection, query)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["fails", "is slow"])
 def test_only_the_query_fragment_of_a_failed_or_slow_replica_is_recomputed(fault, fragments, monkeypatch):
     world = _five_nodes()
@@ -256,6 +262,7 @@ def test_only_the_query_fragment_of_a_failed_or_slow_replica_is_recomputed(fault
     assert victim not in outcome(world, connection, GROUPS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"])
 def test_time_zone_conversions_around_dst_transitions_match_the_row_engine(zone):
     world = with_table(started=1)

@@ -14,6 +14,8 @@ import pytest
 from tests.support.sql.dumps import SCRIPT, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def txndb_url(tmp_path: Path) -> Iterator[str]:
