@@ -21,8 +21,8 @@ from statistics import geometric_mean, median
 import psycopg
 from psycopg.rows import TupleRow
 from psycopg.types.numeric import Int4
-from publish import replace_between
-from transactions import settle
+from support.publish import replace_between
+from support.transactions import settle
 
 from txndb.tools.localcluster import LocalCluster, LocalNode
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from statistics import quantiles
 
 import psycopg
-from transactions import WORKLOADS, execute, load, processor_ms, run, settle
+from support.transactions import WORKLOADS, execute, load, processor_ms, run, settle
 
 from txndb.tools.localcluster import LocalCluster, LocalNode
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import psycopg
-from transactions import processor_ms
+from support.transactions import processor_ms
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
-from transactions import processor_ms
+from support.transactions import processor_ms
 
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 

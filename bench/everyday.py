@@ -18,10 +18,10 @@ from statistics import geometric_mean
 
 import psycopg
 from aged import Connection, format_ratio
-from peer import program
 from psycopg.rows import TupleRow
-from publish import replace_between
-from transactions import settle
+from support.postgres import program
+from support.publish import replace_between
+from support.transactions import settle
 
 from txndb.tools.localcluster import LocalCluster
 

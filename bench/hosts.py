@@ -15,10 +15,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
-from delay import delayed
-from peer import postgresql
-from publish import replace_between
-from transactions import (
+from support.delay import delayed
+from support.postgres import postgresql
+from support.publish import replace_between
+from support.transactions import (
     SPLIT,
     TPCC,
     TPCC_CLIENTS,

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
-from transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, processor_ms, run, settle
+from support.transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, processor_ms, run, settle
 
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 

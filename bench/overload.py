@@ -16,8 +16,8 @@ from pathlib import Path
 from statistics import mean, median
 from urllib.request import urlopen
 
-from peer import program
-from transactions import PGBENCH, Workload, execute, finish, load, settle, start
+from support.postgres import program
+from support.transactions import PGBENCH, Workload, execute, finish, load, settle, start
 
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 

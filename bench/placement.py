@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from itertools import count, pairwise
 from pathlib import Path
 
-from publish import replace_between
+from support.publish import replace_between
 
 import txndb
 from txndb.tools.demo import Demo

@@ -14,11 +14,11 @@ from pathlib import Path
 from statistics import geometric_mean
 
 import psycopg
-from publish import replace_between
 from shop import shop
 from suite import Query, Suite
+from support.publish import replace_between
+from support.transactions import processor_ms
 from tpch import tpch
-from transactions import processor_ms
 
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 

@@ -19,9 +19,9 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from peer import postgresql, program
-from publish import replace_between
-from transactions import (
+from support.postgres import postgresql, program
+from support.publish import replace_between
+from support.transactions import (
     SPLIT,
     SYSBENCH,
     TPCC,

@@ -20,9 +20,9 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import psycopg
-from peer import postgresql, program
-from publish import replace_between
 from run import number
+from support.postgres import postgresql, program
+from support.publish import replace_between
 
 from txndb.host.platform import resident_bytes_of
 from txndb.tools.bench import percentile

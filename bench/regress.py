@@ -25,7 +25,7 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
-from transactions import execute
+from support.transactions import execute
 
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster

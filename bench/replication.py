@@ -17,9 +17,9 @@ from datetime import datetime
 from statistics import median, quantiles
 from typing import IO
 
-from peer import program
 from ratios import CLIENTS, three_nodes
-from transactions import WORKLOADS, execute, load, processor_ms, run, settle
+from support.postgres import program
+from support.transactions import WORKLOADS, execute, load, processor_ms, run, settle
 
 from txndb.tools.localcluster import LocalNode
 

@@ -16,8 +16,8 @@ import sys
 import time
 from pathlib import Path
 
-from peer import program
-from publish import replace_between, text_around
+from support.postgres import program
+from support.publish import replace_between, text_around
 
 from txndb.releases.versions import RELEASE
 

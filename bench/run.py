@@ -14,9 +14,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from peer import program
-from publish import replace_between
-from transactions import PGBENCH, load, processor_ms, run
+from support.postgres import program
+from support.publish import replace_between
+from support.transactions import PGBENCH, load, processor_ms, run
 
 from txndb.client import connect
 from txndb.host.platform import resident_bytes_of

@@ -17,7 +17,7 @@ from random import Random
 from statistics import mean
 from typing import NamedTuple
 
-from publish import replace_between
+from support.publish import replace_between
 
 from txndb.cluster.node import Node
 from txndb.cluster.policy import ClusterSettings, Policy

@@ -17,8 +17,8 @@ from statistics import mean, median, quantiles
 
 import psycopg
 from psycopg.rows import TupleRow
-from publish import replace_between
-from transactions import processor_ms
+from support.publish import replace_between
+from support.transactions import processor_ms
 
 from txndb.host.platform import resident_bytes_of
 from txndb.tools.localcluster import LocalCluster, LocalNode

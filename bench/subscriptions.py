@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psycopg
 from ratios import CLIENTS, three_nodes
-from transactions import WORKLOADS, execute, load, run, settle
+from support.transactions import WORKLOADS, execute, load, run, settle
 
 from txndb.tools.localcluster import LocalNode
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
-from peer import program
 from psycopg.conninfo import conninfo_to_dict
 
+from support.postgres import program
 from txndb.tools.bench import measure
 from txndb.tools.bench_client import Client, open_connection
 from txndb.tools.tpcc.inputs import Scale

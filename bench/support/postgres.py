@@ -15,8 +15,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psycopg
-from delay import delayed
 
+from support.delay import delayed
 from txndb.testing.cluster import HOST, free_port
 
 STANDBYS = ("standby1", "standby2")

@@ -1,0 +1,1 @@
+"""The harnesses that the benchmarks share."""
