@@ -1,4 +1,4 @@
-"""Measures what reads cost on data with a long history: `make bench`, or `python bench/aged.py [--write FILE]`.
+"""Measures what reads cost on data with a long history: `make bench`, or `python bench/aged.py`.
 
 One node gets the same rows twice. The schema "fresh" receives them at once. In the schema "aged", each account is
 updated 20 times, one counter is incremented 100,000 times, and 100,000 jobs pass through a queue.
@@ -11,20 +11,18 @@ the two schemas give different answers.
 from __future__ import annotations
 
 import argparse
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from random import Random
 from statistics import geometric_mean, median
 
 import psycopg
 from psycopg.rows import TupleRow
 from psycopg.types.numeric import Int4
-from support.publish import replace_between
-from support.transactions import settle
+from support.clusters import temporary_cluster
+from support.processor import processor_ms, settle
 
-from txndb.tools.localcluster import LocalCluster, LocalNode
+from txndb.tools.localcluster import LocalNode
 
 ACCOUNTS = 60_000
 UPDATES = 20
@@ -159,13 +157,12 @@ def write_a_little(connection: Connection, table: str, rng: Random) -> None:
 
 def run_query(pid: int, connection: Connection, query: str, rng: Random) -> tuple[float, list[TupleRow]]:
     """Return the node's processor time for a query in milliseconds, and the answer."""
-    clock = ~pid << 3 | 2  # The process's clock, as clock_getcpuclockid forms its id.
     parameters = {"k": Int4(rng.randint(100, ACCOUNTS - 1000))}
     time.sleep(0.02)  # Background work for the preceding write should not count.
-    before_s = time.clock_gettime(clock)
+    before_ms = processor_ms([pid])
     answer = connection.execute(query, parameters, prepare=True).fetchall()
     time.sleep(0.002)  # The kernel updates the clock when the process goes to sleep.
-    return 1000 * (time.clock_gettime(clock) - before_s), answer
+    return processor_ms([pid]) - before_ms, answer
 
 
 def measure(node: LocalNode, table: str, query: str) -> tuple[float, float]:
@@ -191,13 +188,8 @@ def format_ratio(ratio: float, goal: float) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
-    options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-aged-") as directory,
-        LocalCluster(Path(directory), 1) as cluster,
-    ):
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    with temporary_cluster(1) as cluster:
         (node,) = cluster.nodes
         build(node)
         running = [measure(node, table, query) for _, table, query in QUERIES]
@@ -212,8 +204,6 @@ def main() -> None:
     means = " | ".join(format_ratio(geometric_mean(column), MEAN_RATIO_MAX) for column in ratios)
     text = "\n".join([*lines, f"| geometric mean | | | {means} |"]) + "\n"
     print(text)
-    if options.write is not None:
-        replace_between(options.write, "aged", text)
 
 
 if __name__ == "__main__":

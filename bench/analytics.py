@@ -5,18 +5,18 @@ It measures how much they slow down transactions, and how quickly a long analyti
 
 from __future__ import annotations
 
-import tempfile
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from statistics import quantiles
 
 import psycopg
-from support.transactions import WORKLOADS, execute, load, processor_ms, run, settle
+from support.clusters import temporary_cluster
+from support.processor import processor_ms, settle
+from support.transactions import WORKLOADS, execute, load, run
 
-from txndb.tools.localcluster import LocalCluster, LocalNode
+from txndb.tools.localcluster import LocalNode
 
 REPORT = "SELECT aid % 1000, sum(abalance), avg(abalance), count(*) FROM pgbench_accounts GROUP BY 1"
 ENDLESS = "SELECT sum((a.aid::bigint * b.aid) % 7) FROM pgbench_accounts a, pgbench_accounts b"
@@ -96,11 +96,7 @@ def time_to_interrupt(
 
 
 def main() -> None:
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        LocalCluster(Path(directory, "columns"), 1) as copied,
-        LocalCluster(Path(directory, "rows"), 1) as plain,
-    ):
+    with temporary_cluster(1) as copied, temporary_cluster(1) as plain:
         node, other = copied.nodes[0], plain.nodes[0]
         for server, option in ((node, "on"), (other, "off")):
             load(server.url, [WORKLOADS["update"]])

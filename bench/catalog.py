@@ -8,18 +8,12 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
-import tempfile
 from collections.abc import Sequence
-from pathlib import Path
 
 import psycopg
-from support.transactions import processor_ms
-
-sys.path.append(str(Path(__file__).resolve().parent.parent))
-
-from tests.support.postgres.server import find_postgres, temporary_postgres
-from txndb.tools.localcluster import LocalCluster, wait_replicated
+from support.clusters import pids_of, temporary_cluster
+from support.postgres import find_postgres, temporary_postgres
+from support.processor import processor_ms
 
 SIZES = (100, 5000)
 REPEATS = 40
@@ -96,13 +90,8 @@ def main() -> None:
     options = parser.parse_args()
     if not 2 <= options.tables[0] <= options.tables[1] - 2 * REPEATS:
         parser.error(f"SMALL must be at least 2, and LARGE at least {2 * REPEATS} more")
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-catalog-") as directory,
-        LocalCluster(Path(directory), options.nodes) as cluster,
-    ):
-        if options.nodes >= 3:
-            wait_replicated(cluster.nodes)
-        ours = measure(cluster.nodes[0].url, options.tables, [node.info.pid for node in cluster.nodes])
+    with temporary_cluster(options.nodes) as cluster:
+        ours = measure(cluster.nodes[0].url, options.tables, pids_of(cluster.nodes))
     peer: Costs = {}
     if find_postgres() is not None:
         with temporary_postgres() as url:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+from support import ROOT
+
 DATABASE = "postgres"  # asyncpg's suite expects this name, and the others accept any
 REPORT = "report.xml"
 TEST_TIMEOUT_S = 45

@@ -14,7 +14,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 import tomllib
 from collections.abc import Iterator
@@ -27,11 +26,8 @@ from xml.etree import ElementTree
 import click
 import psycopg
 from client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
-
-from txndb.tools.localcluster import LocalCluster
-
-sys.path.append(str(ROOT))
-from tests.support.postgres.server import NOT_INSTALLED, find_postgres, temporary_postgres
+from support.clusters import temporary_cluster
+from support.postgres import NOT_INSTALLED, find_postgres, temporary_postgres
 
 SUITE_TIMEOUT_S = 1800
 # SQLAlchemy appends the driver and the server's version to the name of each test class.
@@ -128,10 +124,7 @@ def environment_for(url: str) -> dict[str, str]:
 @contextmanager
 def txndb_node(log_path: Path) -> Iterator[str]:
     """Run one node with default settings and yield its URL. Afterward, copy its log to `log_path`."""
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-suite-") as home,
-        LocalCluster(Path(home), nodes=1) as cluster,
-    ):
+    with temporary_cluster(1) as cluster:
         try:
             yield cluster.nodes[0].url
         finally:

@@ -7,15 +7,12 @@ requests. The table has eight columns, and its pages are cached. The remote figu
 from __future__ import annotations
 
 import argparse
-import tempfile
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
-from support.transactions import processor_ms
-
-from txndb.tools.localcluster import LocalCluster, wait_replicated
+from support.clusters import pids_of, temporary_cluster
+from support.processor import processor_ms
 
 ROWS = 50_000
 SAMPLE_ROWS = 2000
@@ -157,16 +154,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3), help="3 measures remote requests")
     nodes = parser.parse_args().nodes
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-costs-") as directory,
-        LocalCluster(Path(directory), nodes, ["--set=txndb.columnar=off"]) as cluster,
-    ):
-        if nodes > 1:
-            wait_replicated(cluster.nodes)
+    with temporary_cluster(nodes, ["--set=txndb.columnar=off"]) as cluster:
         with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
             for statement in SETUP:
                 connection.execute(statement)
-        pids = [node.info.pid for node in cluster.nodes]
+        pids = pids_of(cluster.nodes)
         print(f"| {'Step' if nodes == 1 else 'Step, from the farthest gateway'} | µs |\n|---|---:|")
         for step in STEPS if nodes == 1 else REQUESTS:
             print(f"| {step.title} | {max(measure(node.url, pids, step) for node in cluster.nodes):.2f} |")

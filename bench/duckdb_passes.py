@@ -6,23 +6,20 @@ Each query runs alternately with and without the pass. The figures are ratios of
 from __future__ import annotations
 
 import argparse
-import sys
 import tempfile
 import threading
 import time
 from contextlib import suppress
-from pathlib import Path
 from statistics import geometric_mean
 
 import duckdb
+import support  # noqa: F401 (it makes `tests` importable)
 from suite import Query
 from tpch import tpch
 
 import txndb
-from txndb.storage.duck import OPTIMIZER_PASSES, Statement
-
-sys.path.append(str(Path(__file__).parents[1]))
 from tests.support.sql.duckdb_probe import DuckProbe, probing
+from txndb.storage.duck import OPTIMIZER_PASSES, Statement
 
 ROUNDS = 5
 QUERY_S_MAX = 0.5

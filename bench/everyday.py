@@ -9,24 +9,17 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 import time
 from collections.abc import Callable
-from pathlib import Path
 from random import Random
 from statistics import geometric_mean
 
 import psycopg
 from aged import Connection, format_ratio
 from psycopg.rows import TupleRow
-from support.postgres import program
-from support.publish import replace_between
-from support.transactions import settle
-
-from txndb.tools.localcluster import LocalCluster
-
-sys.path.append(str(Path(__file__).parents[1]))
-from tests.support.postgres.server import temporary_postgres
+from support.clusters import temporary_cluster
+from support.postgres import find_postgres, temporary_postgres
+from support.processor import processor_ms, settle
 
 CUSTOMERS = 2000
 WORDS = 300
@@ -127,11 +120,10 @@ OPERATIONS = {
 
 def run_round(connection: Connection, pid: int, calls: list[Statement]) -> tuple[float, list[list[TupleRow]]]:
     """Return the server's processor time for the statements in milliseconds, and their answers."""
-    clock = ~pid << 3 | 2  # The process's clock, as clock_getcpuclockid forms its id.
-    before_s = time.clock_gettime(clock)
+    before_ms = processor_ms([pid])
     cursors = [connection.execute(text, parameters, prepare=False) for text, parameters in calls]
     time.sleep(0.002)  # The kernel updates the clock when the process goes to sleep.
-    spent_ms = 1000 * (time.clock_gettime(clock) - before_s)
+    spent_ms = processor_ms([pid]) - before_ms
     return spent_ms, [sorted(cursor) for cursor in cursors if cursor.description]
 
 
@@ -149,15 +141,12 @@ def measure(servers: list[tuple[Connection, int]], name: str) -> list[float]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
-    options = parser.parse_args()
-    if not program("initdb"):
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    if find_postgres() is None:
         print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
         return
     with (
-        tempfile.TemporaryDirectory(prefix="txndb-everyday-") as directory,
-        LocalCluster(Path(directory), 1) as cluster,
+        temporary_cluster(1) as cluster,
         temporary_postgres() as postgres_url,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as ours,
         psycopg.connect(postgres_url, autocommit=True) as theirs,
@@ -176,8 +165,6 @@ def main() -> None:
     mean = geometric_mean(ours_ms / theirs_ms for ours_ms, theirs_ms in costs.values())
     text = "\n".join([*lines, f"| geometric mean | | | {format_ratio(mean, MEAN_RATIO_MAX)} |"]) + "\n"
     print(text)
-    if options.write is not None:
-        replace_between(options.write, "everyday", text)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Measures a cluster as on several hosts: `python bench/hosts.py [--write FILE]`.
+"""Measures a cluster as on several hosts: `python bench/hosts.py`.
 
 A proxy adds a round trip of 1 ms between the nodes, and between PostgreSQL's primary and its standbys. Clients connect
 directly. Three clusters run in turns: one whose nodes share a clock, and two whose nodes report a clock error of 1 ms
@@ -9,15 +9,14 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from statistics import median
 
+from support.clusters import temporary_cluster
 from support.delay import delayed
 from support.postgres import postgresql
-from support.publish import replace_between
+from support.processor import settle
 from support.transactions import (
     SPLIT,
     TPCC,
@@ -28,10 +27,9 @@ from support.transactions import (
     load,
     prepare_gateways,
     run,
-    settle,
 )
 
-from txndb.tools.localcluster import HOST, LocalNode, free_port, wait_replicated
+from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port
 
 ROUND_TRIP_S = 0.001
 BOUND_US = 50_000
@@ -55,28 +53,24 @@ WAIT_AT_10_MS_MAX = 1.3
 def cluster(error_us: int) -> Iterator[list[LocalNode]]:
     """Run three nodes behind delaying proxies. A cluster keeps the bound of its first start, so it is started twice."""
     with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="txndb-hosts-")))
         ports = [free_port() for _ in range(3)]
         addresses = [f"{HOST}:{stack.enter_context(delayed(port, ROUND_TRIP_S))}" for port in ports]
 
-        def spawn(number: int, clock: str) -> LocalNode:
-            options = ["--advertise", addresses[number - 1], "--clock", clock]
-            node = LocalNode(number, directory / f"node{number}", options, rpc=f"{HOST}:{ports[number - 1]}")
-            stack.callback(node.kill)
-            node.spawn(addresses[:1] if number > 1 else ())
-            return node
+        def define_node(cluster: LocalCluster, number: int) -> LocalNode:
+            return cluster.define_node(rpc=f"{HOST}:{ports[number - 1]}", advertise=addresses[number - 1])
 
-        nodes = []
+        def clock(reported_us: int) -> list[str]:
+            return ["--clock", f"fixed:{reported_us}" if error_us else "auto"]
+
+        first = stack.enter_context(temporary_cluster(3, clock(BOUND_US), define_node=define_node))
+        first.close()
+        second = LocalCluster(first.directory, 0, clock(error_us))
+        stack.callback(second.kill)
         for number in (1, 2, 3):
-            nodes.append(spawn(number, f"fixed:{BOUND_US}" if error_us else "auto"))
-            nodes[-1].wait_ready()
-        wait_replicated(nodes)
-        for node in nodes:
-            node.stop()
-        nodes = [spawn(number, f"fixed:{error_us}" if error_us else "auto") for number in (1, 2, 3)]
-        for node in nodes:
+            second.spawn(define_node(second, number))
+        for node in second.nodes:
             node.wait_ready()
-        yield nodes
+        yield second.nodes
 
 
 def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] | None:
@@ -145,16 +139,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
     results = measure(options)
     if results is None:
         print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
         return
-    text = format_results(results)
-    print(text)
-    if options.write is not None:
-        replace_between(options.write, "hosts", text)
+    print(format_results(results))
 
 
 if __name__ == "__main__":

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -17,12 +16,10 @@ from pathlib import Path
 import large_steps
 from large_cluster import Goal, cluster_goals
 from large_steps import Measurement, Step
+from support.clusters import temporary_cluster
+from support.postgres import find_postgres, temporary_postgres
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
-
-from tests.support.postgres.server import find_postgres, temporary_postgres
 from txndb.server.config import parse_size
-from txndb.tools.localcluster import LocalCluster
 
 PEAK_PER_BUDGET_MAX = 700 / 512
 GROWTH_PER_ROW_MAX = 1.2
@@ -62,13 +59,10 @@ def on_txndb(rows: int, options: argparse.Namespace, peer: Results) -> Results:
     )
     print("| --- " * 6 + "|")
     results = {}
-    with (
-        tempfile.TemporaryDirectory() as home,
-        LocalCluster(Path(home), 1, ["--memory", options.memory]) as cluster,
-    ):
+    with temporary_cluster(1, ["--memory", options.memory]) as cluster:
         (node,) = cluster.nodes
         large_steps.create_database(node.url, rows)
-        for step in chosen_steps(rows, options.only, Path(home, "backups")):
+        for step in chosen_steps(rows, options.only, cluster.directory / "backups"):
             result = large_steps.measure(node.url, node.info.pid, step, options.width)
             results[step.name] = result
             theirs = peer.get(step.name)
@@ -155,10 +149,7 @@ def main() -> int:
     if options.cluster:
         if options.rows or options.only:
             parser.error("--rows and --only cannot be used with --cluster")
-        with tempfile.TemporaryDirectory() as home:
-            return report(
-                cluster_goals(Path(home), options.cluster, options.width or 1000, options.memory or "1GB")
-            )
+        return report(cluster_goals(options.cluster, options.width or 1000, options.memory or "1GB"))
     options.rows = options.rows or (100_000, 1_000_000)
     options.memory = options.memory or "512MB"
     options.width = options.width or 100

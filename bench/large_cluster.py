@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from hashlib import md5
-from pathlib import Path
 
 from large_steps import Step, backup_steps, connect, create_database, execute, load_steps, memory_mb, orders
+from support.clusters import temporary_cluster
 
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 FAILOVER_S_MAX = 2
 FAILOVER_TIMEOUT_S = 60
@@ -96,14 +96,13 @@ def _update_with_failover(cluster: LocalCluster, peaks_mb: list[int]) -> tuple[s
     return error, failover_s
 
 
-def cluster_goals(directory: Path, megabytes: int, width: int, memory: str) -> Iterator[Goal]:
+def cluster_goals(megabytes: int, width: int, memory: str) -> Iterator[Goal]:
     """Run all steps on a dump of the given size, and yield the goals."""
     rows = megabytes * 1_000_000 // (width + OTHER_COLUMNS_BYTES)
     original = _expected_checksum(rows, width, 0)
     updated = _expected_checksum(rows, width, 1)
     peaks_mb: list[int] = []
-    with LocalCluster(directory, 3, ["--memory", memory]) as cluster:
-        wait_replicated(cluster.nodes)
+    with temporary_cluster(3, ["--memory", memory]) as cluster:
         node = cluster.nodes[0]
         create_database(node.url, rows)
         for step in load_steps(rows):
@@ -128,7 +127,7 @@ def cluster_goals(directory: Path, megabytes: int, width: int, memory: str) -> I
             checksum = _checksum(node)
         yield "The updated table has the expected checksum", checksum == updated
 
-        for step in backup_steps(directory / "backups"):
+        for step in backup_steps(cluster.directory / "backups"):
             _run(node, step)
         yield "The restored backup has the same checksum", _checksum(node, "restored") == updated
         peaks_mb += [memory_mb(member.info.pid, "VmHWM") for member in cluster.nodes]

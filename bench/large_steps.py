@@ -6,7 +6,7 @@ import base64
 import random
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from itertools import islice
@@ -15,6 +15,7 @@ from threading import Event
 from typing import NamedTuple
 
 import psycopg
+from support.processor import main_thread_ms, processor_ms
 
 SAMPLE_S = 0.03
 QUIET_S = 0.5
@@ -152,20 +153,15 @@ def memory_mb(pid: int, field: str) -> int:
     return int(re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) // 1024
 
 
-def _processor_s(pids: Sequence[int]) -> float:
-    """Add up the processor clocks of processes. A clock's id is formed as by clock_getcpuclockid."""
-    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
-
-
 def _longest_stall_s(url: str, node_pid: int | None, finished: Event) -> float:
-    longest_ns = 0
+    longest_ms = 0.0
     with connect(url) as connection:
-        main_thread = Path(f"/proc/{node_pid or connection.info.backend_pid}/schedstat")
+        pid = node_pid or connection.info.backend_pid
         while not finished.wait(0.1):
-            before_ns = int(main_thread.read_text().split()[0])
+            before_ms = main_thread_ms(pid)
             connection.execute("SELECT 1")
-            longest_ns = max(longest_ns, int(main_thread.read_text().split()[0]) - before_ns)
-    return longest_ns / 1e9
+            longest_ms = max(longest_ms, main_thread_ms(pid) - before_ms)
+    return longest_ms / 1000
 
 
 def measure(url: str, node_pid: int | None, step: Step, width: int) -> Measurement:
@@ -184,7 +180,7 @@ def measure(url: str, node_pid: int | None, step: Step, width: int) -> Measureme
         def resident_mb() -> int:
             return sum(memory_mb(pid, "VmRSS" if node_pid else "RssAnon") for pid in pids)
 
-        began_s = _processor_s(pids)
+        began_ms = processor_ms(pids)
         peak_mb = resident_mb()
         finished = Event()
         pool = stack.enter_context(ThreadPoolExecutor(step.sessions + 1))
@@ -194,11 +190,11 @@ def measure(url: str, node_pid: int | None, step: Step, width: int) -> Measureme
         while wait(running, timeout=SAMPLE_S).not_done:
             peak_mb = max(peak_mb, resident_mb())
         for _ in range(int(SETTLE_S_MAX / QUIET_S)):
-            earlier_s = _processor_s(pids)
+            earlier_ms = processor_ms(pids)
             time.sleep(QUIET_S)
             peak_mb = max(peak_mb, resident_mb())
-            if _processor_s(pids) - earlier_s < QUIET_S * QUIET_SHARE:
+            if processor_ms(pids) - earlier_ms < 1000 * QUIET_S * QUIET_SHARE:
                 break
         finished.set()
         error = max(statement.result() for statement in running)
-        return Measurement(_processor_s(pids) - began_s, peak_mb, stall.result(), error)
+        return Measurement((processor_ms(pids) - began_ms) / 1000, peak_mb, stall.result(), error)

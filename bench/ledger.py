@@ -12,17 +12,17 @@ import os
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.request import urlopen
 
-from support.transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, processor_ms, run, settle
+from support.clusters import pids_of, read_metrics, temporary_cluster
+from support.processor import processor_ms, settle
+from support.transactions import PGBENCH, SPLIT, WORKLOADS, execute, load, run
 
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 BENCH = Path(__file__).resolve().parent
 ROLES = ("leaseholder", "gateway", "follower")
@@ -45,21 +45,22 @@ def counted_cluster(source: Path) -> Iterator[list[LocalNode]]:
 
     They are in the order of `ROLES`: the first one holds all leases.
     """
-    with tempfile.TemporaryDirectory(prefix="txndb-ledger-") as directory:
-        cluster = LocalCluster(Path(directory), 0)
-        for number, role in enumerate(ROLES, 1):
-            home = Path(directory, role)
-            prefix = [sys.executable, str(BENCH / "counted_node.py"), str(home / "counters")]
-            options, environment = ["--locality", f"role={role}"], {"PYTHONPATH": str(source)}
-            cluster.nodes.append(LocalNode(number, home, options, prefix=prefix, environment=environment))
-        with cluster:
-            wait_replicated(cluster.nodes)
-            execute(
-                cluster.nodes[0].url,
-                "ALTER RANGE default CONFIGURE ZONE USING lease_preferences = '[[+role=leaseholder]]'",
-                "SET CLUSTER SETTING range_split_load = 0",
-            )
-            yield cluster.nodes
+
+    def define_node(cluster: LocalCluster, number: int) -> LocalNode:
+        counters = cluster.directory / f"node{number}" / "counters"
+        return cluster.define_node(
+            ["--locality", f"role={ROLES[number - 1]}"],
+            prefix=[sys.executable, str(BENCH / "counted_node.py"), str(counters)],
+            environment={"PYTHONPATH": str(source)},
+        )
+
+    with temporary_cluster(len(ROLES), define_node=define_node) as cluster:
+        execute(
+            cluster.nodes[0].url,
+            "ALTER RANGE default CONFIGURE ZONE USING lease_preferences = '[[+role=leaseholder]]'",
+            "SET CLUSTER SETTING range_split_load = 0",
+        )
+        yield cluster.nodes
 
 
 def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> Counter[str]:
@@ -72,12 +73,7 @@ def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> 
         if time.monotonic() > deadline_s:
             raise SystemExit(f"node {node.number} wrote no counters: {node.last_log_line()}")
         time.sleep(0.005)
-    counts = json.loads(path.read_text())
-    with urlopen(f"http://{node.info.http}/metrics") as page:
-        lines = (
-            line.decode().split() for line in page if line.startswith((b"txndb_raft", STATEMENTS.encode()))
-        )
-        counts |= {name: float(value) for name, value in lines}
+    counts = json.loads(path.read_text()) | read_metrics(node, "txndb_raft", STATEMENTS)
     threads = Path(f"/proc/{pid}/task").glob("*/status")
     wakeups = sum(
         int(status.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]) for status in threads
@@ -144,7 +140,7 @@ def main() -> None:
         for name, clients in sorted(cases, key=lambda case: WORKLOADS[case[0]].split):
             if WORKLOADS[name].split:
                 execute(nodes[0].url, SPLIT)
-            settle([node.info.pid for node in nodes], quiet_s=1)
+            settle(pids_of(nodes), quiet_s=1)
             print(measure(nodes, name, clients, options), flush=True)
 
 

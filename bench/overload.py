@@ -14,12 +14,13 @@ import subprocess
 import tempfile
 from pathlib import Path
 from statistics import mean, median
-from urllib.request import urlopen
 
-from support.postgres import program
-from support.transactions import PGBENCH, Workload, execute, finish, load, settle, start
+from support.clusters import leases_lost, pids_of, temporary_cluster
+from support.pgbench import Workload, finish, start_pgbench
+from support.processor import settle
+from support.transactions import PGBENCH, execute, load
 
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalNode
 
 CLIENTS = (18, 63, 600)
 GREEDY_CLIENTS = 200
@@ -42,14 +43,6 @@ PAIRS = (
 )
 
 
-def leases_lost(nodes: list[LocalNode]) -> int:
-    total = 0.0
-    for node in nodes:
-        with urlopen(f"http://{node.info.http}/metrics") as page:
-            total += float(re.findall(r"\ntxndb_leases_lost_total (\S+)", page.read().decode())[0])
-    return round(total)
-
-
 def url_of(node: LocalNode, role: str) -> str:
     return node.url_with(user=role)
 
@@ -60,11 +53,14 @@ def warm_up_s(clients: int) -> int:
 
 
 def start_clients(
-    nodes: list[LocalNode], workload: Workload, clients: int, seconds: int, directory: Path
+    nodes: list[LocalNode], workload: Workload, clients: int, seconds: int
 ) -> list[subprocess.Popen[str]]:
-    command = [*pgbench(workload, directory, "greedy"), "--progress=1", "-c", str(clients // len(nodes))]
+    total_s = warm_up_s(clients) + seconds
     return [
-        start([*command, "-T", str(warm_up_s(clients) + seconds), url_of(node, "greedy")]) for node in nodes
+        start_pgbench(
+            workload, url_of(node, "greedy"), "--progress=1", seconds=total_s, clients=clients // len(nodes)
+        )
+        for node in nodes
     ]
 
 
@@ -78,26 +74,18 @@ def per_second(running: list[subprocess.Popen[str]], clients: int) -> float:
 def throughput(nodes: list[LocalNode], name: str, options: argparse.Namespace) -> str:
     """Measure a workload's throughput at each client count, and return a Markdown table row with the medians."""
     workload, lost = WORKLOADS[name], leases_lost(nodes)
-    with tempfile.TemporaryDirectory() as directory:
-        rounds = [
-            [
-                per_second(start_clients(nodes, workload, clients, options.seconds, Path(directory)), clients)
-                for clients in options.clients
-            ]
-            for _ in range(options.rounds)
+    rounds = [
+        [
+            per_second(start_clients(nodes, workload, clients, options.seconds), clients)
+            for clients in options.clients
         ]
+        for _ in range(options.rounds)
+    ]
     rates = [median(runs) for runs in zip(*rounds, strict=True)]
     share = rates[-1] / max(rates)
     cells = [workload.title, *(f"{rate:,.0f}" for rate in rates)]
     cells += [f"{share:.0%}{' **missed**' * (share < PEAK_SHARE_MIN)}", str(leases_lost(nodes) - lost)]
     return f"| {' | '.join(cells)} |"
-
-
-def pgbench(workload: Workload, directory: Path, name: str) -> list[str]:
-    script = directory / f"{name}.sql"
-    script.write_text(workload.script)
-    command = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
-    return command + (["-b", workload.builtin] if workload.builtin else ["-f", str(script)])
 
 
 def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, float]:
@@ -109,8 +97,7 @@ def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, 
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         log = ["--log", f"--log-prefix={directory / 'log'}", f"--rate={QUIET_PER_SECOND}"]
-        command = [*pgbench(workload, directory, "quiet"), *log, "-T", str(skipped_s + seconds)]
-        finish(start([*command, url_of(node, "quiet")]))
+        finish(start_pgbench(workload, url_of(node, "quiet"), *log, seconds=skipped_s + seconds))
         lines = [line.split() for path in directory.glob("log*") for line in path.read_text().splitlines()]
     ends_s = [int(fields[4]) + int(fields[5]) / 1e6 for fields in lines]
     times = sorted(
@@ -128,10 +115,9 @@ def isolation(nodes: list[LocalNode], pair: str, seconds: int) -> str:
     """
     quiet, greedy = (WORKLOADS[name] for name in pair.split(":"))
     alone = quiet_ms(nodes[0], quiet, seconds)
-    with tempfile.TemporaryDirectory() as name:
-        running = start_clients(nodes, greedy, GREEDY_CLIENTS, seconds + 2, Path(name))
-        beside = quiet_ms(nodes[0], quiet, seconds)
-        rate = per_second(running, GREEDY_CLIENTS)
+    running = start_clients(nodes, greedy, GREEDY_CLIENTS, seconds + 2)
+    beside = quiet_ms(nodes[0], quiet, seconds)
+    rate = per_second(running, GREEDY_CLIENTS)
     factor = beside[1] / alone[1]
     cells = [quiet.title, greedy.title, *(f"{p50:.2f} / {p99:.1f}" for p50, p99 in (alone, beside))]
     cells += [f"{factor:.1f}{' **missed**' * (factor > P99_FACTOR_MAX)}", f"{rate:,.0f}"]
@@ -170,12 +156,8 @@ def main() -> None:
         parser.error("expected at least 2 seconds, 1 round, and a client for each node")
     if not all(pair.count(":") == 1 and set(pair.split(":")) <= set(WORKLOADS) for pair in options.pairs):
         parser.error(f"expected QUIET:GREEDY with two of {', '.join(WORKLOADS)}")
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-overload-") as directory,
-        LocalCluster(Path(directory), options.nodes, ["--set=txndb.columnar=off"]) as cluster,
-    ):
+    with temporary_cluster(options.nodes, ["--set=txndb.columnar=off"]) as cluster:
         nodes = cluster.nodes
-        wait_replicated(nodes)
         load(nodes[0].url, [PGBENCH["select"]])
         execute(
             nodes[0].url,
@@ -184,7 +166,7 @@ def main() -> None:
             "CREATE ROLE quiet LOGIN",
             "GRANT ALL ON ALL TABLES IN SCHEMA public TO greedy, quiet",
         )
-        settle([node.info.pid for node in nodes], quiet_s=1)
+        settle(pids_of(nodes), quiet_s=1)
         report(nodes, options)
 
 

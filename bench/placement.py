@@ -10,7 +10,6 @@ import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -19,12 +18,13 @@ from contextlib import contextmanager
 from itertools import count, pairwise
 from pathlib import Path
 
-from support.publish import replace_between
+from support.clusters import pids_of, temporary_cluster
+from support.processor import processor_ms
 
 import txndb
 from txndb.tools.demo import Demo
 from txndb.tools.grow import SPLITS, NodeLoad, is_even
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 Lines = Iterator[tuple[str, str, str]]
 WINDOW_S = 2.0
@@ -173,23 +173,16 @@ def move(cluster: LocalCluster) -> Lines:
     yield "the longest gap between its commits meanwhile", f"{longest_gap(times):.2f} s", "< 1"
 
 
-def processor_s(cluster: LocalCluster) -> float:
-    fields = [
-        Path(f"/proc/{node.info.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes
-    ]
-    return sum(int(stat[11]) + int(stat[12]) for stat in fields) / os.sysconf("SC_CLK_TCK")
-
-
 def idle(cluster: LocalCluster) -> Lines:
     first = cluster.nodes[0]
     create_table(first, 1000, 1000)
     wait_until(lambda: min(load.leases for load in node_loads(first)) > 300)
     time.sleep(75)  # wait for the first round of garbage collection
-    before_s = processor_s(cluster)
+    before_ms = processor_ms(pids_of(cluster.nodes))
     time.sleep(60)
     yield (
         "1,000 idle ranges, all three nodes",
-        f"{(processor_s(cluster) - before_s) / 60:.1%} of a core",
+        f"{(processor_ms(pids_of(cluster.nodes)) - before_ms) / 60_000:.1%} of a core",
         "<= 5%",
     )
     for node in cluster.nodes:
@@ -248,23 +241,13 @@ def main() -> None:
     measures = {measure.__name__: measure for measure in (repair, grow, move, idle, freeze, failover)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=measures, default=list(measures))
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
-    lines = [
-        f"{os.cpu_count()} cores, clients on the same machine.",
-        "",
-        "| Figure | Measured | Floor |",
-        "|---|---|---|",
-    ]
-    print(*lines, sep="\n")
+    print(f"{os.cpu_count()} cores, clients on the same machine.\n")
+    print("| Figure | Measured | Floor |\n|---|---|---|")
     for name in options.only:
-        with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), 3) as cluster:
-            wait_replicated(cluster.nodes)
+        with temporary_cluster(3) as cluster:
             for line in measures[name](cluster):
-                lines.append(f"| {' | '.join(line)} |")
-                print(lines[-1], flush=True)
-    if options.write is not None:
-        replace_between(options.write, "placement", "\n".join(lines) + "\n")
+                print(f"| {' | '.join(line)} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import re
-import subprocess
-import tempfile
 import time
 from collections import Counter
 from contextlib import ExitStack
-from pathlib import Path
 from statistics import median
 
 import psycopg
-
-from txndb.tools.localcluster import LocalNode
+from support.clusters import temporary_cluster
+from support.pgbench import Workload
+from support.transactions import run
 
 ROWS, CLIENTS, SECONDS, ROUNDS = 20_000, 64, 2, 5
 RANGES = 5
@@ -57,21 +54,15 @@ def load(url: str, processes: int) -> None:
 
 
 def throughput(url: str, statement: str) -> float:
-    command = ["pgbench", "-n", "-M", "prepared", f"-c{CLIENTS}", f"-T{SECONDS}", "-f-", url]
-    done = subprocess.run(
-        command, input=f"{KEY}{statement};\n", stdout=subprocess.PIPE, text=True, check=True
-    )
-    return float(re.findall(r"tps = ([\d.]+)", done.stdout)[0])
+    return run(Workload("", f"{KEY}{statement};\n"), [url], CLIENTS, SECONDS).per_second
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+    with ExitStack() as stack:
         urls = []
         for processes in (1, 2):
-            node = LocalNode(1, Path(directory, str(processes)), ["--processes", str(processes)])
-            node.spawn()
-            stack.callback(node.stop)
-            urls.append(node.wait_ready().sql_url)
+            cluster = stack.enter_context(temporary_cluster(1, ["--processes", str(processes)]))
+            urls.append(cluster.nodes[0].url)
             load(urls[-1], processes)
         print("| Workload | One process, /s | Two processes, /s | Median ratio |\n|---|---|---|---|")
         for title, statement in WORKLOADS.items():

@@ -7,23 +7,17 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from statistics import geometric_mean
 
 import psycopg
 from shop import shop
 from suite import Query, Suite
-from support.publish import replace_between
-from support.transactions import processor_ms
+from support.clusters import pids_of, temporary_cluster
+from support.postgres import temporary_postgres
+from support.processor import processor_ms
 from tpch import tpch
-
-from txndb.tools.localcluster import LocalCluster, wait_replicated
-
-sys.path.append(str(Path(__file__).parents[1]))
-from tests.support.postgres.server import temporary_postgres
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
 """Each suite with its default scale."""
@@ -102,10 +96,8 @@ def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int)
     rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
     last, all_equal = ["**geometric mean**", ""], True
     for size in sizes:
-        with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), size) as cluster:
-            if size > 1:
-                wait_replicated(cluster.nodes)
-            server = Server(cluster.nodes[0].url, [node.info.pid for node in cluster.nodes])
+        with temporary_cluster(size) as cluster:
+            server = Server(cluster.nodes[0].url, pids_of(cluster.nodes))
             server.load(suite)
             server.connection.execute(f"SET txndb.columnar = {columnar}")
             server.prepare(suite, changed_percent)
@@ -135,15 +127,12 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, nargs="+", default=[1], help="the sizes of the clusters")
     parser.add_argument("--columnar", choices=("auto", "on", "off"), default="auto", help="txndb.columnar")
     parser.add_argument("--change", type=int, default=0, metavar="PERCENT", help="change rows of tpch first")
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
     if options.change and options.suite != "tpch":
         parser.error("only tpch has --change")
     make, scale = SUITES[options.suite]
     text, all_equal = run(make(options.scale or scale), options.nodes, options.columnar, options.change)
     print(text)
-    if options.write is not None:
-        replace_between(options.write, options.suite, text)
     return 0 if all_equal else 1
 
 

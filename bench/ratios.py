@@ -1,4 +1,4 @@
-"""Measures throughput relative to PostgreSQL: `make bench`, or `python bench/ratios.py [WORKLOAD …] [--write FILE]`.
+"""Measures throughput relative to PostgreSQL: `make bench`, or `python bench/ratios.py [WORKLOAD …]`.
 
 Three txndb nodes and three PostgreSQL servers run on this machine. Runs alternate between the two systems, so that
 background load affects both equally. Clients are spread over all gateways.
@@ -12,15 +12,12 @@ import argparse
 import os
 import shutil
 import sys
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from support.clusters import pids_of, temporary_cluster
 from support.postgres import postgresql, program
-from support.publish import replace_between
+from support.processor import settle
 from support.transactions import (
     SPLIT,
     SYSBENCH,
@@ -32,10 +29,9 @@ from support.transactions import (
     load,
     prepare_gateways,
     run,
-    settle,
 )
 
-from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.localcluster import LocalNode
 
 CLIENTS = 18
 STEADY_MIN = 0.9
@@ -66,20 +62,10 @@ CASES = (
 )
 
 
-@contextmanager
-def three_nodes() -> Iterator[list[LocalNode]]:
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-ratios-") as directory,
-        LocalCluster(Path(directory), 3) as cluster,
-    ):
-        wait_replicated(cluster.nodes)
-        yield cluster.nodes
-
-
 def prepare(nodes: list[LocalNode], name: str) -> None:
     if WORKLOADS[name].split:
         execute(nodes[0].url, SPLIT)
-    settle([node.info.pid for node in nodes], quiet_s=2)
+    settle(pids_of(nodes), quiet_s=2)
 
 
 def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace) -> str:
@@ -115,7 +101,8 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
     with postgresql() as peer:
         if peer is None:
             return None
-        with three_nodes() as nodes:
+        with temporary_cluster(3) as cluster:
+            nodes = cluster.nodes
             urls = [node.url for node in nodes]
             for url in (peer, urls[0]):
                 load(url, [WORKLOADS[case.workload] for case in cases])
@@ -142,8 +129,8 @@ def run_sustained_load(name: str, minutes: int, range_size: str | None) -> None:
         prepare(nodes, name)
         return [node.url for node in nodes]
 
-    with three_nodes() as used, three_nodes() as new:
-        sides = load_cluster(used), load_cluster(new)
+    with temporary_cluster(3) as used, temporary_cluster(3) as new:
+        sides = load_cluster(used.nodes), load_cluster(new.nodes)
         for minute in range(1, minutes + 1):
             print(f"minute {minute}: {run(workload, sides[0], CLIENTS, 60).per_second:,.0f}/s", flush=True)
         turns = [[run(workload, side, CLIENTS, TURN_S).count for side in sides] for _ in range(60 // TURN_S)]
@@ -160,7 +147,6 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--minutes", type=int, help="run the first workload, by default update, this long")
     parser.add_argument("--range-size", help="with --minutes, the size at which ranges split, such as 1GB")
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
     if unknown := set(options.workloads) - set(WORKLOADS):
         parser.error(f"unknown workload {min(unknown)}")
@@ -176,8 +162,6 @@ def main() -> None:
         print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
     else:
         print(text)
-        if options.write is not None:
-            replace_between(options.write, "ratios", text)
 
 
 if __name__ == "__main__":

@@ -8,25 +8,22 @@ from __future__ import annotations
 
 import argparse
 import os
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
-from urllib.request import urlopen
 
 import psycopg
 from run import number
-from support.postgres import postgresql, program
-from support.publish import replace_between
+from support.clusters import leases_lost, temporary_cluster
+from support.pgbench import ProgramFailed, load_pgbench_tables
+from support.postgres import postgresql
 
 from txndb.host.platform import resident_bytes_of
 from txndb.tools.bench import percentile
-from txndb.tools.localcluster import LocalCluster, wait_replicated
+from txndb.tools.localcluster import LocalNode
 
 ROWS = 300_000
 MANY_ROWS = 1_000_000
@@ -149,7 +146,7 @@ def load(table: str, rows: int) -> Callable[[str], None]:
 
 def pgbench_tables(url: str) -> None:
     """Load a million accounts with `pgbench -i -s 10`."""
-    subprocess.run([str(program("pgbench")), "-i", "-q", "-s", "10", url], check=True, capture_output=True)
+    load_pgbench_tables(url, 10)
 
 
 COLUMNS = "(id int PRIMARY KEY, k int NOT NULL, g int NOT NULL, note text)"
@@ -181,29 +178,17 @@ def statements(rows: int, many: int) -> list[Statement]:
     ]
 
 
-def leases_lost(cluster: LocalCluster | None) -> int:
-    """Count the lost leases, each of which causes an election. Lease transfers for rebalancing do not count."""
-    count = 0
-    for node in cluster.nodes if cluster is not None else ():
-        with urlopen(f"http://{node.info.http}/metrics") as page:
-            (line,) = (line for line in page if line.startswith(b"txndb_leases_lost_total"))
-        count += int(float(line.split()[-1]))
-    return count
-
-
-def measure(
-    statement: Statement, urls: list[str], cluster: LocalCluster | None
-) -> tuple[float, list[Probe], int]:
+def measure(statement: Statement, urls: list[str], nodes: list[LocalNode]) -> tuple[float, list[Probe], int]:
     """Run a statement while background clients measure their latency.
 
     Return its duration in seconds, those clients, and the number of Raft elections that happened meanwhile.
     """
-    before = leases_lost(cluster)
+    before = leases_lost(nodes)
     with running_probes(urls, statement.table) as probes:
         began_s = time.perf_counter()
         statement.run(urls[0])
         taken_s = time.perf_counter() - began_s
-    return taken_s, probes, leases_lost(cluster) - before
+    return taken_s, probes, leases_lost(nodes) - before
 
 
 def line(
@@ -251,35 +236,31 @@ def large_result(url: str, pid: int) -> str:
 def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
     """Run all measurements, and return the table of results."""
     lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
-    with tempfile.TemporaryDirectory(prefix="txndb-real-") as directory:
-        base = Path(directory)
-        with LocalCluster(base, 3, ["--cache", "16MB"]) as cluster, postgresql() as peer:
-            wait_replicated(cluster.nodes)
-            ours = [node.url for node in cluster.nodes]
-            streamed = large_result(ours[0], cluster.nodes[0].info.pid)
-            for url in (ours[0], peer):
-                for text in PREPARE if url else ():
-                    sql(text)(url)
-            for statement in statements(rows, many):
-                if only and statement.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
-                    continue
-                if statement.table == "many":
-                    for url in (ours[0], peer):
-                        if url:
-                            sql(f"CREATE TABLE many {COLUMNS}")(url)
-                            sql("CREATE INDEX many_k ON many (k)")(url)
-                            load("many", many)(url)
-                peer_s = measure(statement, [peer], None)[0] if peer else None
-                try:
-                    taken_s, probes, elections = measure(statement, ours, cluster)
-                except (psycopg.Error, subprocess.CalledProcessError) as e:
-                    error_output = getattr(e, "stderr", b"") or str(e).encode()
-                    failed = error_output.decode().strip().splitlines()[-1]
-                    lines.append(f"| {statement.title} | **failed**: {failed} |{' – |' * 6}")
-                else:
-                    lines.append(line(statement, taken_s, probes, elections, peer_s))
-                print(lines[-1], file=sys.stderr, flush=True)
-            lines.append(streamed)
+    with temporary_cluster(3, ["--cache", "16MB"]) as cluster, postgresql() as peer:
+        ours = [node.url for node in cluster.nodes]
+        streamed = large_result(ours[0], cluster.nodes[0].info.pid)
+        for url in (ours[0], peer):
+            for text in PREPARE if url else ():
+                sql(text)(url)
+        for statement in statements(rows, many):
+            if only and statement.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
+                continue
+            if statement.table == "many":
+                for url in (ours[0], peer):
+                    if url:
+                        sql(f"CREATE TABLE many {COLUMNS}")(url)
+                        sql("CREATE INDEX many_k ON many (k)")(url)
+                        load("many", many)(url)
+            peer_s = measure(statement, [peer], [])[0] if peer else None
+            try:
+                taken_s, probes, elections = measure(statement, ours, cluster.nodes)
+            except (psycopg.Error, ProgramFailed) as e:
+                failed = str(e).strip().splitlines()[-1]
+                lines.append(f"| {statement.title} | **failed**: {failed} |{' – |' * 6}")
+            else:
+                lines.append(line(statement, taken_s, probes, elections, peer_s))
+            print(lines[-1], file=sys.stderr, flush=True)
+        lines.append(streamed)
     heading = f"Three nodes, {os.cpu_count()} cores, clients on the same machine; each statement once."
     return "\n".join([heading, "", *lines]) + "\n"
 
@@ -294,12 +275,8 @@ def main() -> None:
         default="",
         help="comma-separated first words of the statements to run; COPY and ANALYZE always run",
     )
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
-    text = run(options.rows, options.many, options.only)
-    print(text)
-    if options.write is not None:
-        replace_between(options.write, "real sizes", text)
+    print(run(options.rows, options.many, options.only))
 
 
 if __name__ == "__main__":

@@ -25,13 +25,11 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
+from support.postgres import temporary_postgres
 from support.transactions import execute
 
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.localcluster import LocalCluster
-
-sys.path.append(str(Path(__file__).parents[1]))
-from tests.support.postgres.server import temporary_postgres
 
 DATABASE = "regression"
 TIMEOUT_S = 10

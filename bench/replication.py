@@ -17,9 +17,11 @@ from datetime import datetime
 from statistics import median, quantiles
 from typing import IO
 
-from ratios import CLIENTS, three_nodes
+from ratios import CLIENTS
+from support.clusters import pids_of, temporary_cluster
 from support.postgres import program
-from support.transactions import WORKLOADS, execute, load, processor_ms, run, settle
+from support.processor import processor_ms, settle
+from support.transactions import WORKLOADS, execute, load, run
 
 from txndb.tools.localcluster import LocalNode
 
@@ -59,10 +61,6 @@ def consumer(url: str, plugin: str, *options: str) -> Iterator[IO[str]]:
                 raise SystemExit("pg_recvlogical has ended early")
         finally:
             process.kill()
-
-
-def pids_of(nodes: list[LocalNode]) -> list[int]:
-    return [node.info.pid for node in nodes]
 
 
 def write(nodes: list[LocalNode], workload: str, seconds: int) -> tuple[float, float]:
@@ -130,7 +128,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=2)
     parser.add_argument("--rounds", type=int, default=9)
     options = parser.parse_args()
-    with three_nodes() as plain, three_nodes() as publisher:
+    with temporary_cluster(3) as first, temporary_cluster(3) as second:
+        plain, publisher = first.nodes, second.nodes
         for nodes in (plain, publisher):
             load(nodes[0].url, [WORKLOADS[options.workload]])
         execute(publisher[0].url, "CREATE PUBLICATION everything FOR ALL TABLES")

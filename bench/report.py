@@ -16,12 +16,12 @@ import sys
 import time
 from pathlib import Path
 
+from support import ROOT
 from support.postgres import program
 from support.publish import replace_between, text_around
 
 from txndb.releases.versions import RELEASE
 
-ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs" / "performance.md"
 OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {

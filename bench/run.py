@@ -1,6 +1,6 @@
 """Measures a node's start time, memory, idle cost and failover time, and inserts into the embedded database.
 
-Run it as `python bench/run.py [--write FILE]`. Missed goals are marked. `ratios.py` measures throughput.
+Run it as `python bench/run.py`. Missed goals are marked. `ratios.py` measures throughput.
 """
 
 from __future__ import annotations
@@ -10,13 +10,12 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
-from pathlib import Path
 
+from support.clusters import pids_of, temporary_cluster
 from support.postgres import program
-from support.publish import replace_between
-from support.transactions import PGBENCH, load, processor_ms, run
+from support.processor import processor_ms
+from support.transactions import PGBENCH, load, run
 
 from txndb.client import connect
 from txndb.host.platform import resident_bytes_of
@@ -29,7 +28,7 @@ Row = tuple[str, str, str]
 
 def process_rows(cluster: LocalCluster) -> list[Row]:
     """Measure the start time, idle processor use and memory of newly started nodes."""
-    pids = [node.info.pid for node in cluster.nodes]
+    pids = pids_of(cluster.nodes)
     before_ms = processor_ms(pids)
     time.sleep(IDLE_S)
     idle = (processor_ms(pids) - before_ms) / 10 / IDLE_S
@@ -97,10 +96,7 @@ def embedded_row(seconds: float) -> Row:
 
 def measure(seconds: int) -> str:
     """Run all measurements, and return the table of results."""
-    with (
-        tempfile.TemporaryDirectory(prefix="txndb-bench-") as directory,
-        LocalCluster(Path(directory), 3, ["--cache", "16MB"]) as cluster,
-    ):
+    with temporary_cluster(3, ["--cache", "16MB"], replicated=False) as cluster:
         rows = process_rows(cluster)
         if program("pgbench") is not None:
             urls, workloads = [node.url for node in cluster.nodes], list(PGBENCH.values())
@@ -116,12 +112,8 @@ def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=4)
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
-    text = measure(options.seconds)
-    print(text)
-    if options.write is not None:
-        replace_between(options.write, "figures", text)
+    print(measure(options.seconds))
 
 
 if __name__ == "__main__":

@@ -12,12 +12,9 @@ import asyncio
 import gc
 import time
 from collections import Counter
-from pathlib import Path
 from random import Random
 from statistics import mean
 from typing import NamedTuple
-
-from support.publish import replace_between
 
 from txndb.cluster.node import Node
 from txndb.cluster.policy import ClusterSettings, Policy
@@ -161,20 +158,15 @@ def table_row(size: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, nargs="+", default=SIZES, help="the sizes of the clusters")
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
     gc.set_threshold(50_000, 20, 50)
-    lines = [
+    print(
         "| Nodes | Idle node, messages/s | Idle node, µs/s | Transaction, messages | Transaction, µs "
-        "| Busiest node / mean, messages | Busiest node / mean, time | Time to spread |",
-        "|---" * 8 + "|",
-    ]
-    print(*lines, sep="\n")
+        "| Busiest node / mean, messages | Busiest node / mean, time | Time to spread |"
+    )
+    print("|---" * 8 + "|")
     for size in options.nodes:
-        lines.append(table_row(size))
-        print(lines[-1], flush=True)
-    if options.write is not None:
-        replace_between(options.write, "scale", "\n".join(lines) + "\n")
+        print(table_row(size), flush=True)
 
 
 if __name__ == "__main__":

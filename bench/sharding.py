@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import statistics
-import tempfile
 import time
 from collections import Counter
-from pathlib import Path
+
+from support.clusters import temporary_cluster
 
 import txndb
-from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 ROWS = 100_000
 BUCKETS = 8
@@ -60,26 +59,24 @@ def spread(conn: txndb.Connection, table: str) -> str:
 
 def main() -> None:
     tables = {"plain": "", "sharded": f"WITH (bucket_count = {BUCKETS})"}
-    with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), 3) as cluster:
-        wait_replicated(cluster.nodes)
-        with txndb.connect(cluster.nodes[0].url, autocommit=True) as conn:
-            conn.execute("SET txndb.columnar = off")
-            for table, clause in tables.items():
-                conn.execute(f"CREATE TABLE {table} (id bigserial PRIMARY KEY {clause}, v int)")
-                conn.execute(f"INSERT INTO {table} (v) SELECT generate_series(1, {ROWS})")
-                conn.execute(f"ANALYZE {table}")
-            conn.execute(
-                f"ALTER TABLE plain SPLIT AT VALUES {', '.join(f'({n * ROWS // BUCKETS})' for n in range(BUCKETS))}"
-            )
-            time.sleep(SETTLE_S)  # wait for the leases to be rebalanced
-            print(f"| Figure | Plain key, {BUCKETS} ranges | {BUCKETS} buckets |\n|---|---|---|")
+    with temporary_cluster(3) as cluster, txndb.connect(cluster.nodes[0].url, autocommit=True) as conn:
+        conn.execute("SET txndb.columnar = off")
+        for table, clause in tables.items():
+            conn.execute(f"CREATE TABLE {table} (id bigserial PRIMARY KEY {clause}, v int)")
+            conn.execute(f"INSERT INTO {table} (v) SELECT generate_series(1, {ROWS})")
+            conn.execute(f"ANALYZE {table}")
+        conn.execute(
+            f"ALTER TABLE plain SPLIT AT VALUES {', '.join(f'({n * ROWS // BUCKETS})' for n in range(BUCKETS))}"
+        )
+        time.sleep(SETTLE_S)  # wait for the leases to be rebalanced
+        print(f"| Figure | Plain key, {BUCKETS} ranges | {BUCKETS} buckets |\n|---|---|---|")
+        print(
+            f"| share of inserts at the busiest range / node | {' | '.join(spread(conn, t) for t in tables)} |"
+        )
+        for name, (sql, runs) in QUERIES.items():
             print(
-                f"| share of inserts at the busiest range / node | {' | '.join(spread(conn, t) for t in tables)} |"
+                f"| {name}, ms | {' | '.join(f'{median_ms(conn, sql.format(t), runs):.2f}' for t in tables)} |"
             )
-            for name, (sql, runs) in QUERIES.items():
-                print(
-                    f"| {name}, ms | {' | '.join(f'{median_ms(conn, sql.format(t), runs):.2f}' for t in tables)} |"
-                )
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ and memory, and the mean sizes of its directories. It fails if a job is lost or 
 from __future__ import annotations
 
 import argparse
-import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -17,11 +16,11 @@ from statistics import mean, median, quantiles
 
 import psycopg
 from psycopg.rows import TupleRow
-from support.publish import replace_between
-from support.transactions import processor_ms
+from support.clusters import temporary_cluster
+from support.processor import processor_ms
 
 from txndb.host.platform import resident_bytes_of
-from txndb.tools.localcluster import LocalCluster, LocalNode
+from txndb.tools.localcluster import LocalNode
 
 ACCOUNTS = 10_000
 WAITING_JOBS = 200
@@ -120,22 +119,16 @@ def main() -> None:
     parser.add_argument(
         "--rate", type=int, default=50, help="the rounds a second, each of three transactions"
     )
-    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
-    lines = [HEADER, "|---" * 9 + "|"]
-    print(*lines, sep="\n")
+    print(HEADER, "|---" * 9 + "|", sep="\n")
     with (
-        tempfile.TemporaryDirectory(prefix="txndb-steady-") as directory,
-        LocalCluster(Path(directory), 1, ["--limit", "versions=60s", "--memory", "512MB"]) as cluster,
+        temporary_cluster(1, ["--limit", "versions=60s", "--memory", "512MB"]) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection,
     ):
         workload = Workload(connection)
         for minute in range(options.interval, options.minutes + 1, options.interval):
             cells = run_interval(cluster.nodes[0], workload, 60 * options.interval, options.rate)
-            lines.append(f"| {minute} | {cells} |")
-            print(lines[-1], flush=True)
-    if options.write is not None:
-        replace_between(options.write, "steady", "\n".join(lines) + "\n")
+            print(f"| {minute} | {cells} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -7,19 +7,16 @@ compared with the rate at which the same cluster runs these transactions for cli
 from __future__ import annotations
 
 import argparse
-import sys
 import time
-from pathlib import Path
 
 import psycopg
-from ratios import CLIENTS, three_nodes
-from support.transactions import WORKLOADS, execute, load, run, settle
+from ratios import CLIENTS
+from support.clusters import pids_of, temporary_cluster
+from support.postgres import temporary_postgres
+from support.processor import settle
+from support.transactions import WORKLOADS, execute, load, run
 
 from txndb.tools.localcluster import LocalNode
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-
-from tests.support.postgres.server import temporary_postgres
 
 SPEEDUP_MIN = 2.0
 POLL_S = 0.1
@@ -53,7 +50,7 @@ def measure_applying(source: str, nodes: list[LocalNode], seconds: int) -> None:
     execute(target, "ALTER SUBSCRIPTION bench DISABLE", "ANALYZE")
     backlog = run(workload, [source], CLIENTS, seconds).count
     execute(source, "INSERT INTO notes VALUES (0, 'the end')")
-    settle([node.info.pid for node in nodes], quiet_s=1, bound_s=20)
+    settle(pids_of(nodes), quiet_s=1, bound_s=20)
     applied = backlog / seconds_until(target, "ALTER SUBSCRIPTION bench ENABLE", "EXISTS (TABLE notes)")
     execute(target, "DROP SUBSCRIPTION bench")
     served = run(workload, [node.url for node in nodes], CLIENTS, seconds).per_second
@@ -67,8 +64,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=10)
     options = parser.parse_args()
-    with temporary_postgres() as source, three_nodes() as nodes:
-        measure_applying(source, nodes, options.seconds)
+    with temporary_postgres() as source, temporary_cluster(3) as cluster:
+        measure_applying(source, cluster.nodes, options.seconds)
 
 
 if __name__ == "__main__":

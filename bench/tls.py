@@ -1,4 +1,4 @@
-"""Measures the overhead of TLS on Linux: `python -m bench.tls [PAIRS] [--together]`.
+"""Measures the overhead of TLS on Linux: `python bench/tls.py [PAIRS] [--together]`.
 
 The demo's transfers run alternately on three nodes with TLS and on three without. With `--together` both clusters run
 at once, so that background load affects them equally. Each pair of runs uses new clusters, because the placement of
@@ -7,48 +7,33 @@ leaders affects the result. Processor time includes both nodes and clients.
 
 import asyncio
 import os
-import tempfile
-import time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import Manager
-from pathlib import Path
 from statistics import quantiles
 from threading import Barrier
 
 import click
+from support.clusters import pids_of, temporary_cluster
+from support.processor import processor_ms
 
 from txndb.tools.demo import Demo
-from txndb.tools.keyring import Keyring
-from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 TURN_S = 10.0
-
-
-def processor_s(cluster: LocalCluster) -> float:
-    stats = [
-        Path(f"/proc/{node.info.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes
-    ]
-    return time.process_time() + sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf(
-        "SC_CLK_TCK"
-    )
 
 
 def measure(secured: bool, start: Barrier) -> tuple[float, float]:
     """Run the demo on a new cluster. Return transfers per second, and processor milliseconds per transfer."""
     spent: list[float] = []
-    with (
-        tempfile.TemporaryDirectory() as home,
-        LocalCluster(Path(home), 3, keyring=Keyring(Path(home)) if secured else None) as cluster,
-    ):
-        wait_replicated(cluster.nodes)
+    with temporary_cluster(3, secure=secured) as cluster:
+        pids = [os.getpid(), *pids_of(cluster.nodes)]
         start.wait(120)
         result = asyncio.run(
-            Demo(cluster, TURN_S, kill=False).run(lambda _: spent.append(processor_s(cluster)))
+            Demo(cluster, TURN_S, kill=False).run(lambda _: spent.append(processor_ms(pids)))
         )
         for node in cluster.nodes:
             node.kill()
     assert result.ok, result
-    return result.tps, 1000 * (spent[-1] - spent[0]) / result.transfers
+    return result.tps, (spent[-1] - spent[0]) / result.transfers
 
 
 @click.command()

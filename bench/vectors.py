@@ -13,7 +13,6 @@ import ast
 import re
 import statistics
 import sysconfig
-import tempfile
 import time
 from itertools import groupby
 from pathlib import Path
@@ -21,9 +20,9 @@ from typing import Any
 
 import numpy as np
 import psycopg
+from support.clusters import temporary_cluster
 
 from txndb.sql.types import embeddings
-from txndb.tools.localcluster import LocalCluster
 
 CLUSTERS = 200
 QUERIES = 70
@@ -118,8 +117,7 @@ def main() -> None:
     points = DATA[options.data](np.random.default_rng(1), options.rows + QUERIES, options.dimensions)
     queries, vectors = np.split(points.astype("f4"), [QUERIES])
     with (
-        tempfile.TemporaryDirectory(prefix="txndb-vectors-") as directory,
-        LocalCluster(Path(directory), 1) as cluster,
+        temporary_cluster(1) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection,
     ):
         connection.execute(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")

@@ -1,1 +1,20 @@
-"""The harnesses that the benchmarks share."""
+"""The harnesses that the benchmarks share.
+
+| Module | Subject |
+|---|---|
+| `clusters` | temporary clusters of txndb nodes |
+| `postgres` | PostgreSQL's servers and programs |
+| `pgbench` | running pgbench and other load generators |
+| `processor` | the processor time of other processes |
+| `transactions` | the pgbench, sysbench and TPC-C workloads |
+| `delay` | a proxy that imitates the network between hosts |
+| `publish` | the tables of the manual, which only `report.py` writes |
+
+Importing this package also makes `tests.support` importable.
+"""
+
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT))

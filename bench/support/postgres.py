@@ -1,37 +1,38 @@
-"""The peer that txndb is compared with: three PostgreSQL servers under quorum-synchronous replication.
+"""PostgreSQL 15, which txndb is compared with. Its servers are started as those of the tests are.
 
-A commit returns when the primary and one of its two standbys have flushed it, as with three txndb nodes.
+`temporary_postgres` is a single server that does not flush. `postgresql` is three servers under quorum-synchronous
+replication: a commit returns when the primary and one of its two standbys have flushed it, as with three txndb nodes.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
 
 import psycopg
 
 from support.delay import delayed
-from txndb.testing.cluster import HOST, free_port
+from tests.support.postgres.server import NOT_INSTALLED, find_postgres, postgres_servers, temporary_postgres
+from txndb.testing.cluster import HOST
+
+__all__ = ["NOT_INSTALLED", "find_postgres", "postgresql", "program", "temporary_postgres"]
 
 STANDBYS = ("standby1", "standby2")
 SETTINGS = f"""
-listen_addresses = '{HOST}'
-unix_socket_directories = ''
 shared_buffers = 256MB
 synchronous_standby_names = 'ANY 1 ({", ".join(STANDBYS)})'
 """
 TIMEOUT_S = 60
 
 
+@cache
 def program(name: str) -> Path | None:
-    """Find one of PostgreSQL's programs. Debian installs the server programs outside PATH."""
-    path = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=None) or shutil.which(name)
+    """Find one of PostgreSQL's programs. A client program may be installed without the server."""
+    path = shutil.which(name, path=find_postgres()) or shutil.which(name)
     return Path(path) if path else None
 
 
@@ -41,37 +42,25 @@ def postgresql(round_trip_s: float = 0.0) -> Iterator[str | None]:
 
     `round_trip_s` is added between the primary and its standbys.
     """
-    if program("initdb") is None:
+    if find_postgres() is None:
         yield None
         return
-    with tempfile.TemporaryDirectory(prefix="txndb-peer-") as home, ExitStack() as running:
-        user = "postgres" if os.geteuid() == 0 else None  # the server refuses to run as root
-        if user is not None:
-            shutil.chown(home, user)
-
-        def run(name: str, *arguments: str) -> None:
-            command = [str(program(name)), *arguments]
-            subprocess.run(
-                command, user=user, cwd=home, timeout=TIMEOUT_S, check=True, stdout=subprocess.DEVNULL
-            )
+    with ExitStack() as proxies, postgres_servers() as servers:
 
         def start(name: str) -> int:
-            port = free_port()
-            options = f"-p {port} -c cluster_name={name}"  # the primary identifies a standby by this name
-            run("pg_ctl", "start", "-w", "-D", name, "-l", f"{name}.log", "-o", options)
-            running.callback(run, "pg_ctl", "stop", "-m", "fast", "-D", name)
-            return port
+            # The primary identifies a standby by its `cluster_name`.
+            return servers.start(name, f"-c cluster_name={name}")
 
-        run("initdb", "-D", "primary", "-A", "trust", "-U", "postgres")
-        with Path(home, "primary", "postgresql.conf").open("a") as settings:
+        servers.run("initdb", "-D", "primary", "-A", "trust", "-U", "postgres")
+        with Path(servers.home, "primary", "postgresql.conf").open("a") as settings:
             settings.write(SETTINGS)
         port = start("primary")
         url = f"postgresql://postgres@{HOST}:{port}/postgres"
         for name in STANDBYS:
-            run("pg_basebackup", "-d", url, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
+            servers.run("pg_basebackup", "-d", url, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
             if round_trip_s:
-                delayed_port = running.enter_context(delayed(port, round_trip_s))
-                with Path(home, name, "postgresql.auto.conf").open("a") as settings:
+                delayed_port = proxies.enter_context(delayed(port, round_trip_s))
+                with Path(servers.home, name, "postgresql.auto.conf").open("a") as settings:
                     settings.write(f"primary_conninfo = 'user=postgres host={HOST} port={delayed_port}'\n")
             start(name)
         wait_for_standbys(url)

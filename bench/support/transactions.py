@@ -1,21 +1,16 @@
-"""The pgbench, sysbench and TPC-C workloads that `ratios.py` and `ledger.py` run."""
+"""The pgbench, sysbench and TPC-C workloads that several benchmarks run."""
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import tempfile
-import time
 from collections.abc import Sequence
 from contextlib import closing
-from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from support.postgres import program
+from support.pgbench import Workload, finish, load_pgbench_tables, start, start_pgbench
 from txndb.tools.bench import measure
 from txndb.tools.bench_client import Client, open_connection
 from txndb.tools.tpcc.inputs import Scale
@@ -28,22 +23,6 @@ SYSBENCH_ROWS = 100_000
 TPCC_SCALE = Scale(warehouses=2, items=10_000)
 TPCC_CLIENTS = 8
 LEASES_FOLLOW_S = 15
-
-
-class Workload(NamedTuple):
-    """A pgbench script, one of pgbench's built-in scripts, a sysbench test, or TPC-C."""
-
-    title: str
-    script: str = ""
-    builtin: str = ""
-    sysbench: str = ""
-    split: bool = False
-    """Whether the accounts table must be split into two ranges (with the statement `SPLIT`) before the
-    workload runs.
-    """
-    isolation: str = ""
-    """The isolation level for both systems. If empty, each system uses its default."""
-    is_tpcc: bool = False
 
 
 def add(amount: int, aid: str) -> str:
@@ -94,7 +73,7 @@ def execute(url: str, *statements: str) -> None:
 def load(url: str, workloads: Sequence[Workload]) -> None:
     """Create and fill the tables that these workloads use."""
     if any(workload.script or workload.builtin for workload in workloads):
-        finish(start([str(program("pgbench")), "-i", "-q", "-s", str(SCALE), url]))
+        load_pgbench_tables(url, SCALE)
         execute(url, "CREATE TABLE notes (k bigint PRIMARY KEY, v text)")
     if any(workload.sysbench for workload in workloads):
         finish(start([*sysbench("oltp_read_write", url), "prepare"]))
@@ -142,53 +121,15 @@ def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> 
     if workload.is_tpcc:
         return run_tpcc(workload.isolation, urls, clients, seconds)
     shares = [(url, len(range(i, clients, len(urls)))) for i, url in enumerate(urls[:clients])]
-    with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
-        script.write(workload.script)
-        script.flush()
-        if workload.sysbench:
-            pattern = r"transactions: +(\d+) +\(([\d.]+) per sec"
-            commands = [
-                [*sysbench(workload.sysbench, url), f"--threads={share}", f"--time={seconds}", "run"]
-                for url, share in shares
-            ]
-        else:
-            pattern = r"(?s)actually processed: (\d+).*tps = ([\d.]+)"
-            pgbench = [str(program("pgbench")), "-n", "-M", "prepared", "--max-tries=0", "--random-seed=rand"]
-            pgbench += ["-b", workload.builtin] if workload.builtin else ["-f", script.name]
-            commands = [[*pgbench, "-T", str(seconds), "-c", str(share), url] for url, share in shares]
+    if workload.sysbench:
+        pattern = r"transactions: +(\d+) +\(([\d.]+) per sec"
+        commands = [
+            [*sysbench(workload.sysbench, url), f"--threads={share}", f"--time={seconds}", "run"]
+            for url, share in shares
+        ]
         running = [start(command, workload.isolation) for command in commands]
-        totals = [re.findall(pattern, finish(process))[0] for process in running]
+    else:
+        pattern = r"(?s)actually processed: (\d+).*tps = ([\d.]+)"
+        running = [start_pgbench(workload, url, seconds=seconds, clients=share) for url, share in shares]
+    totals = [re.findall(pattern, finish(process))[0] for process in running]
     return Outcome(sum(int(count) for count, _ in totals), sum(float(rate) for _, rate in totals))
-
-
-def start(command: list[str], isolation: str = "") -> subprocess.Popen[str]:
-    env = dict(os.environ)
-    if isolation:
-        env["PGOPTIONS"] = "-c default_transaction_isolation=" + isolation.replace(" ", "\\ ")
-    return subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-
-
-def finish(process: subprocess.Popen[str]) -> str:
-    """Wait for a program and return its output. If it failed, exit the benchmark with that output as the message."""
-    output = process.communicate()[0]
-    if process.returncode:
-        raise SystemExit(f"{process.args} failed:\n{output}")
-    return output
-
-
-def processor_ms(pids: Sequence[int]) -> float:
-    """Return the total processor time of these processes. It comes from schedstat, because clock ticks are too
-    coarse.
-    """
-    files = [path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat")]
-    return sum(int(path.read_text().split()[0]) for path in files) / 1e6
-
-
-def settle(pids: Sequence[int], quiet_s: float, bound_s: float = 120) -> None:
-    """Wait until these processes have finished their background work, such as analyzing a loaded table."""
-    deadline_s = time.monotonic() + bound_s
-    while time.monotonic() < deadline_s:
-        before = processor_ms(pids)
-        time.sleep(quiet_s)
-        if processor_ms(pids) - before < 150 * quiet_s:
-            return

@@ -233,7 +233,7 @@ class LocalCluster:
         self, directory: Path, nodes: int, options: Sequence[str] = (), keyring: Keyring | None = None
     ) -> None:
         self.nodes: list[LocalNode] = []
-        self._directory = directory
+        self.directory = directory
         self._options = options
         self._keyring = keyring
         self._numbers = count(1)
@@ -251,7 +251,7 @@ class LocalCluster:
 
     def _next_node(self, options: Sequence[str] = (), **arguments: Any) -> LocalNode:
         number = next(self._numbers)
-        home = self._directory / f"node{number}"
+        home = self.directory / f"node{number}"
         return LocalNode(number, home, [*self._options, *options], keyring=self._keyring, **arguments)
 
     def start(self, timeout_s: float = START_TIMEOUT_S) -> None:

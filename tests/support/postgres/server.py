@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 
@@ -53,36 +53,50 @@ def postgres_program(name: str, version: int = REFERENCE_VERSION) -> Path:
     return directory / name
 
 
+class PostgresServers:
+    """The servers whose data directories are in `home`. `postgres_servers` stops them and removes it."""
+
+    def __init__(self, home: Path, version: int, running: ExitStack) -> None:
+        self.home = home
+        self._version = version
+        self._running = running
+        self._user = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
+        if self._user is not None:
+            owner = pwd.getpwnam(self._user)
+            os.chown(home, owner.pw_uid, owner.pw_gid)
+
+    def run(self, name: str, *arguments: str | Path, check: bool = True) -> int:
+        """Run one of PostgreSQL's programs in `home`, and return its exit code."""
+        command = [postgres_program(name, self._version), *arguments]
+        null = subprocess.DEVNULL
+        return subprocess.run(
+            command, user=self._user, cwd=self.home, timeout=BOUND_S, check=check, stdout=null, stderr=null
+        ).returncode
+
+    def start(self, name: str, options: str) -> int:
+        """Start the server of the data directory `name` on a free loopback port, and return the port."""
+        data = self.home / name
+        pg_ctl = ("pg_ctl", "-D", data, "-w")
+        for _ in range(START_ATTEMPTS_MAX):  # retry if another process takes the chosen port first
+            port = free_port()
+            listen = f"-p {port} -k {self.home} -c listen_addresses=127.0.0.1"
+            if self.run(*pg_ctl, "-l", data / "log", "-o", f"{listen} {options}", "start", check=False) == 0:
+                self._running.callback(self.run, *pg_ctl, "-m", "immediate", "stop", check=False)
+                return port
+        raise RuntimeError("PostgreSQL did not start")
+
+
+@contextmanager
+def postgres_servers(version: int = REFERENCE_VERSION) -> Iterator[PostgresServers]:
+    """Yield a temporary directory for servers. It is not below pytest's, which their user could not reach."""
+    with tempfile.TemporaryDirectory(prefix="txndb-postgres-") as home, ExitStack() as running:
+        yield PostgresServers(Path(home), version, running)
+
+
 @contextmanager
 def temporary_postgres(version: int = REFERENCE_VERSION, *, autovacuum: bool = True) -> Iterator[str]:
     """Start a temporary PostgreSQL server on a free port, and yield its URL. `pg_read_file('log')` reads its log."""
-    home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # the postgres user must be able to reach it
-    user = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
-    if user is not None:
-        owner = pwd.getpwnam(user)
-        os.chown(home, owner.pw_uid, owner.pw_gid)
-    data = home / "data"
-
-    def run(*command: str | Path) -> int:
-        null = subprocess.DEVNULL
-        return subprocess.run(
-            command, user=user, cwd=home, timeout=BOUND_S, stdout=null, stderr=null
-        ).returncode
-
-    initdb, pg_ctl = (postgres_program(name, version) for name in ("initdb", "pg_ctl"))
-    assert run(initdb, "-D", data, "-A", "trust", "-U", "root", "-N", "--locale=C.UTF-8") == 0
-    for _ in range(START_ATTEMPTS_MAX):  # retry if another process takes the chosen port first
-        port = free_port()
-        options = (
-            f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC -c autovacuum={autovacuum}"
-            " -c wal_level=logical"
-        )
-        if run(pg_ctl, "-D", data, "-l", data / "log", "-w", "-o", options, "start") == 0:
-            break
-    else:
-        raise RuntimeError("PostgreSQL did not start")
-    try:
+    with postgres_servers(version) as servers:
+        servers.run("initdb", "-D", "data", "-A", "trust", "-U", "root", "-N", "--locale=C.UTF-8")
+        port = servers.start("data", f"-F -c timezone=UTC -c autovacuum={autovacuum} -c wal_level=logical")
         yield f"postgresql://root@127.0.0.1:{port}/postgres"
-    finally:
-        run(pg_ctl, "-D", data, "-w", "-m", "immediate", "stop")
-        shutil.rmtree(home)
