@@ -15,6 +15,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from txndb.clock import Clock
 from txndb.pgwire import frontend
 from txndb.resources.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
@@ -219,6 +220,20 @@ def test_last_fast_path_statement_of_a_pipeline_does_not_wake_the_connections_as
     client.ask(select, select)
     client.ask(SYNC)  # Wait for the release, which happens after the reply is sent.
     assert woken == [True, False]
+
+
+def test_error_in_the_parse_of_a_cached_statement_fails_the_block_and_keeps_the_connection(pair, monkeypatch):
+    _, _, (client, _) = pair
+    request = frontend.parse("", "SELECT count(*) FROM pg_class") + frontend.bind("", "", [])
+    request += frontend.execute("") + SYNC
+    for message in (request, request, frontend.query("BEGIN READ ONLY"), frontend.query("SELECT 1")):
+        client.ask(message)
+    with monkeypatch.context() as patch:
+        patch.setattr(Clock, "within_bound", lambda clock: False)
+        (answer,) = client.ask(request)
+    assert b"C57P03" in dict(answer)[b"E"]
+    assert answer[-1] == (b"Z", b"E")
+    assert client.ask(frontend.query("ROLLBACK"))[0][-1] == (b"Z", b"I")
 
 
 def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair):

@@ -1,7 +1,8 @@
 """The former names of modules that have moved, which programs written for an earlier release still import.
 
 A former name gives the same module object as the current one, so classes keep their identity, and a patch through one
-name shows through the other. txndb itself imports only the current names.
+name shows through the other. Two former names now belong to packages, which only pass look-ups on to the module. txndb
+itself imports only the current names.
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ def names_of_former_module(package: str) -> Callable[[str], Any]:
     """Return the `__getattr__` (PEP 562) of a package that has taken the name of a module, and must offer its names."""
 
     def look_up(name: str) -> Any:
-        if find_spec(f"{package}.{name}") is not None:
+        if name.isidentifier() and find_spec(f"{package}.{name}") is not None:
             return importlib.import_module(f"{package}.{name}")
         module = importlib.import_module(ALIASES[package])
         if name == "__all__":

@@ -129,6 +129,8 @@ class FakeSession:
     def settings_version(self):
         return tuple(self.parameters.values())
 
+    in_transaction = False
+
     def announce_query(self, sql) -> None:
         """Return no source, so that the statement takes the general route."""
 

@@ -160,28 +160,28 @@ class PgConnection:
         """If the connection is idle, try to handle queued messages on the fast path without waking its task. Return
         False if the task must handle them.
         """
-        if not self._is_idle or self.stream.writing_paused:
+        if not self._is_idle or self.stream.writing_paused or not self._may_batch():
             return False
-        route = self._route_next()
+        route = self._route_next(may_batch=True)
         self._route = None if route is Route.BATCH else route
         return route is Route.BATCH
 
-    def _route_next(self) -> Route:
+    def _may_batch(self) -> bool:
+        """Whether the connection is between transactions, and may begin another."""
+        assert self._session is not None
+        return not (self._session.in_transaction or self._skipping or self._portals or self._close_requested)
+
+    def _route_next(self, *, may_batch: bool) -> Route:
         """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted."""
         queue = self.stream.queue
         assert self._fast_path is not None
         if self._skipping:
             return Route.GENERAL
-        first = queue[0]
-        if (
-            type(first) is frontend.Parse
-            and len(queue) > 1
-            and not self._close_requested
-            and self._parse_cached(first)
-        ):
+        # In a transaction, even a Parse from the cache can fail, so it needs the regular handler.
+        if may_batch and type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
             queue.popleft()
         route = self._fast_path.route()
-        if route is Route.BATCH and (self._portals or self._close_requested or not self._fast_path.submit()):
+        if route is Route.BATCH and not (may_batch and self._fast_path.submit()):
             return Route.GENERAL
         return route
 
@@ -417,7 +417,7 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            route = self._route or self._route_next()
+            route = self._route or self._route_next(may_batch=self._may_batch())
             self._route = None
             if route is Route.BATCH:
                 continue
