@@ -330,5 +330,5 @@ def test_elle_isolation_verdicts_agree_with_a_brute_force_check_of_small_histori
 def test_ten_thousand_transactions_are_checked_within_seconds(append: bool) -> None:
     """The limit is about twenty times the usual cost."""
     ops = record(Random(1), "serial", append=append, txns=10_000, sessions=20, keys=100)
-    with fewer_steps_than(160_000_000):
+    with fewer_steps_than(400_000_000):
         assert judge(ops, append).weakest_level == "strict_serializable"

@@ -6,10 +6,11 @@ Matching cannot be interrupted, so a slow match would block the node's event loo
 from __future__ import annotations
 
 import re
+from functools import cache
 
 import pytest
 
-from tests.support.fuzz.growth import is_superlinear
+from tests.support.fuzz.growth import Pumped, is_superlinear
 from tests.support.fuzz.patterns import Use, all_uses, hard_texts
 from txndb.sql.copy.layout import Layout
 
@@ -44,22 +45,36 @@ EXEMPT = {
     "sql.types.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
     "sql.types.search.words._tokens": "The search has a timeout, after which the statement fails.",
 }
+PARTS = 8
+"""The inputs of each pattern are divided among this many tests, so that no single test is long."""
 
 
-def _problem(use: Use) -> str | None:
+@cache
+def _families(pattern: re.Pattern) -> list[Pumped]:
+    return list(hard_texts(pattern))
+
+
+def _problem(use: Use, part: int = 0, parts: int = 1) -> str | None:
     if use.pattern is None:
         return f"{use.place} needs an entry in EXAMPLE_LOCALS."
-    for family in hard_texts(use.pattern):
+    for family in _families(use.pattern)[part::parts]:
         if is_superlinear(use.run, family):
             return f"{use.place} is superlinear in {use.method} for {family}."
     return None
 
 
-def test_every_regular_expression_takes_linear_time():
-    uses = list(all_uses(EXAMPLE_LOCALS))
+@pytest.fixture(scope="module")
+def uses() -> list[Use]:
+    return list(all_uses(EXAMPLE_LOCALS))
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+def test_every_regular_expression_takes_linear_time(uses, part):
     assert len(uses) > 200
     assert EXEMPT.keys() <= {use.place for use in uses}
-    problems = [problem for use in uses if use.place not in EXEMPT and (problem := _problem(use))]
+    problems = [
+        problem for use in uses if use.place not in EXEMPT and (problem := _problem(use, part, PARTS))
+    ]
     assert not problems, "\n".join(problems)
 
 

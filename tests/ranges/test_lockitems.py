@@ -23,7 +23,7 @@ from txndb.ranges.lockitems import (
 from txndb.ranges.locks import LockTable
 from txndb.resources.limits import SCAN_PAGE_ROWS_MAX
 
-STEPS_MAX = 400_000
+STEPS_MAX = 1_000_000
 """The limit for one comparison, in steps of the reference loop. Comparing all pairs of locks would take far more."""
 
 

@@ -1,6 +1,7 @@
 """Limits on processor time that hold on a machine of any speed.
 
 A limit is a number of steps of a reference loop that runs in the same process. A step is one addition in Python.
+Twenty million steps take about a second on a slow core.
 """
 
 from __future__ import annotations

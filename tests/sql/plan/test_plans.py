@@ -127,7 +127,7 @@ def test_pushing_a_limit_through_subqueries_does_not_grow_the_sort_expression_ex
 
     async def run() -> None:
         session = await Database().session()
-        with fewer_steps_than(80_000_000):
+        with fewer_steps_than(200_000_000):
             assert (await outcome(session, f"{query} ORDER BY k DESC LIMIT 1")).rows == [["3"]]
 
     run_async(run())

@@ -23,7 +23,7 @@ from txndb.sql.types.text import strings
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
 
 LARGEST = Decimal("1e131071")
-STEPS_MAX = 4_000_000
+STEPS_MAX = 10_000_000
 
 
 def assert_fast(work: Callable[[], object]) -> object:

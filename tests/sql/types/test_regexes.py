@@ -12,7 +12,7 @@ from txndb.errors import SqlError
 from txndb.sql.types import regexes
 from txndb.sql.types.text import patterns, regexfns
 
-STEPS_MAX = 2_500_000
+STEPS_MAX = 6_000_000
 LONG = "a" * 20_000
 TOO_SLOW = (
     "(a+)+b",

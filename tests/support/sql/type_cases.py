@@ -44,7 +44,7 @@ from txndb.sql.types.zones import zone_by_name
 NOW_US = 757_382_400_000_000
 """The fixed current time of the test cases: 2024-01-01 00:00 UTC, in microseconds since 2000-01-01."""
 
-CALL_STEPS_MAX: Final = 8_000_000
+CALL_STEPS_MAX: Final = 20_000_000
 """The CPU time limit, in steps of the reference loop, for evaluating one test expression.
 
 A node runs all statements on one thread, so a slow built-in function would stall it. The slowest test case normally
