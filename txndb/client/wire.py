@@ -17,14 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
-from txndb.client.errors import (
-    Error,
-    InterfaceError,
-    InternalError,
-    ProgrammingError,
-    from_fields,
-    lost,
-)
+from txndb.client.errors import Error, InterfaceError, InternalError, ProgrammingError, from_fields, lost
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter

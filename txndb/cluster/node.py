@@ -92,9 +92,7 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
 from txndb.resources.scheduler import TENANT, Flow
-from txndb.sql.large_values import (
-    CHARGED,
-)
+from txndb.sql.large_values import CHARGED
 from txndb.sql.session.session import Session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn

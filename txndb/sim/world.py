@@ -35,13 +35,7 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
-from txndb.errors import (
-    CorruptionError,
-    DiskFullError,
-    StoreError,
-    TxndbError,
-    UnavailableError,
-)
+from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.releases.versions import Since
 from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting

@@ -25,17 +25,7 @@ from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.releases.versions import Since
 from txndb.txn import compat
-from txndb.txn.api import (
-    Claim,
-    KeyValue,
-    Lock,
-    LockMark,
-    ReaderLease,
-    ScanOptions,
-    Span,
-    SpanBatch,
-    Validity,
-)
+from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ReaderLease, ScanOptions, Span, SpanBatch, Validity
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit

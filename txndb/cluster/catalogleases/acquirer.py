@@ -9,12 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from txndb.cluster.catalogleases.installer import Installer
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-    lease_duration_us,
-    lock_own_row,
-    write_own_row,
-)
+from txndb.cluster.catalogleases.rows import LeaseRow, lease_duration_us, lock_own_row, write_own_row
 from txndb.cluster.catalogleases.shares import LatestUse
 from txndb.cluster.role import NodeRole
 from txndb.errors import (

@@ -15,9 +15,7 @@ from txndb.cluster.catalogleases.messages import (
     Revoke,
     encode_message,
 )
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-)
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait, wait_briefly
 from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import NodeId, Timestamp

@@ -9,12 +9,8 @@ from __future__ import annotations
 from functools import partial
 
 from txndb.cluster.catalogleases.calls import HolderCalls
-from txndb.cluster.catalogleases.messages import (
-    Revoke,
-)
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-)
+from txndb.cluster.catalogleases.messages import Revoke
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users

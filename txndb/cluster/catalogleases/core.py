@@ -13,23 +13,14 @@ from txndb.cluster.catalogleases.acquirer import Acquirer
 from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.installer import Installer
-from txndb.cluster.catalogleases.messages import (
-    InUseReply,
-    LeasesReturned,
-    decode_message,
-)
+from txndb.cluster.catalogleases.messages import InUseReply, LeasesReturned, decode_message
 from txndb.cluster.catalogleases.revoker import Revoker
-from txndb.cluster.catalogleases.rows import (
-    lease_duration_us,
-)
+from txndb.cluster.catalogleases.rows import lease_duration_us
 from txndb.cluster.catalogleases.shares import LatestUse, UserLease
 from txndb.cluster.catalogleases.table import NUMBER_MAX, LeaseTable
 from txndb.cluster.catalogleases.users import CHANGED, Users
 from txndb.cluster.role import NodeRole
-from txndb.errors import (
-    InternalError,
-    RetryError,
-)
+from txndb.errors import InternalError, RetryError
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases

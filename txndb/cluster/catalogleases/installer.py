@@ -5,15 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from txndb.cluster.catalogleases import compat
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-)
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.role import NodeRole
-from txndb.errors import (
-    InternalError,
-)
+from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.snapshot import Catalog, write_set

@@ -9,15 +9,8 @@ from typing import Final
 from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
 from txndb.cluster.catalogleases.holder import Holder
-from txndb.cluster.catalogleases.messages import (
-    ChangeNotice,
-)
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-    is_own_lease,
-    lease_duration_us,
-    read_rows,
-)
+from txndb.cluster.catalogleases.messages import ChangeNotice
+from txndb.cluster.catalogleases.rows import LeaseRow, is_own_lease, lease_duration_us, read_rows
 from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from txndb.clock import Clock
-from txndb.errors import (
-    InternalError,
-)
+from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey

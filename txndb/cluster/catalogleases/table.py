@@ -5,13 +5,9 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from txndb.cluster.catalogleases.rows import (
-    LeaseRow,
-)
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.cluster.catalogleases.shares import HeldLease, UserLease
-from txndb.errors import (
-    InternalError,
-)
+from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import write_set

@@ -6,9 +6,7 @@ import asyncio
 from typing import Final, TypeVar
 
 from txndb.cluster.role import NodeRole
-from txndb.errors import (
-    LockTimeoutError,
-)
+from txndb.errors import LockTimeoutError
 from txndb.txn.coordinator import Transaction
 
 T = TypeVar("T")

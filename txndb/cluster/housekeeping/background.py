@@ -33,9 +33,7 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, PreparedAttempt
 from txndb.releases.versions import Since
-from txndb.resources.limits import (
-    LEASES_HANDOVER_US,
-)
+from txndb.resources.limits import LEASES_HANDOVER_US
 from txndb.txn import recovery
 
 TICK_S = 0.05

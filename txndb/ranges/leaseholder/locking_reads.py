@@ -12,14 +12,7 @@ from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder import snapshot_reads
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
-from txndb.ranges.lockitems import (
-    EXCLUSIVE,
-    RUN_MIN,
-    SHARED,
-    Item,
-    group_with_existence_keys,
-    items_of_keys,
-)
+from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, Item, group_with_existence_keys, items_of_keys
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.ranges.outputs import Handle
 

@@ -13,10 +13,7 @@ from txndb.pgwire import frontend
 from txndb.primitives.datum import Datum
 from txndb.server.pg.contract import Decoder
 from txndb.server.pg.shapes import CodecCache, Shape, expand_formats
-from txndb.sql.large_values import (
-    LONG_INPUT_LENGTH,
-    must_be_interruptible,
-)
+from txndb.sql.large_values import LONG_INPUT_LENGTH, must_be_interruptible
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 

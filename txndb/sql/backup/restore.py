@@ -22,13 +22,7 @@ from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descript
 from txndb.sql.catalog.key_versions import needs_key_check, with_local_keys_rejected
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import (
-    ROWID_KEY,
-    decode_counter,
-    is_descriptor_key,
-    sequence_key,
-    take_block,
-)
+from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key, sequence_key, take_block
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext

@@ -27,13 +27,7 @@ from txndb.ranges import api
 from txndb.releases.versions import Since
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql.binder.modify.dml import default_of
-from txndb.sql.catalog.descriptors import (
-    ColumnDesc,
-    IndexDesc,
-    TableDesc,
-    rowid_key,
-    table_fields,
-)
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.replacements import Rewrite, record_replacement
 from txndb.sql.catalog.store import garbage_key

@@ -11,13 +11,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
-from txndb.sql.catalog.descriptors import (
-    INDEX_METHODS,
-    ColumnDesc,
-    IndexDesc,
-    TableDesc,
-    column_type,
-)
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values

@@ -35,11 +35,7 @@ from txndb.sql.binder.scalar.functions import source_namespace
 from txndb.sql.bridge import require_yield_points, yield_point
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.functions.arrays import array_of_arrays
-from txndb.sql.large_values import (
-    counted,
-    paced,
-    pause,
-)
+from txndb.sql.large_values import counted, paced, pause
 from txndb.sql.parse.keywords import words
 from txndb.sql.plan.expr import (
     OUTER_PARAM,

@@ -31,11 +31,7 @@ from txndb.sql.functions.definition import (
     identity,
     with_types,
 )
-from txndb.sql.large_values import (
-    PART_BYTES,
-    check_room,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, check_room, paced
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANYARRAY,

@@ -18,11 +18,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Types
-from txndb.sql.large_values import (
-    PART_BYTES,
-    joined,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types import hstore
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (

@@ -8,11 +8,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, paced
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import JSON, JSONB, SqlType, element_of
 from txndb.sql.types.json.access import items, json_plain, members, must_be, opening

@@ -22,9 +22,7 @@ from txndb.sql.functions.definition import (
     with_text_cast,
     with_types,
 )
-from txndb.sql.large_values import (
-    CACHED_LENGTH_MAX,
-)
+from txndb.sql.large_values import CACHED_LENGTH_MAX
 from txndb.sql.types import lettercase
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (

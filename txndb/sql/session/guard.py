@@ -30,9 +30,7 @@ from txndb.errors import (
     TxndbError,
 )
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    CHARGED,
-)
+from txndb.sql.large_values import CHARGED
 from txndb.sql.session.api import Notice
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL

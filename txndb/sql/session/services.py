@@ -26,12 +26,7 @@ from txndb.sql.replication.feed import ChangeFeed
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
-from txndb.sql.session.notifications import (
-    NO_DATABASE,
-    Notification,
-    Notifications,
-    notification_functions,
-)
+from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications, notification_functions
 from txndb.sql.session.registry import Sessions, session_functions
 from txndb.sql.session.statement_stats import Statements
 from txndb.sql.statistics.service import StatisticsService

@@ -16,12 +16,7 @@ from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.statistics.columns import (
-    ColumnKey,
-    ColumnRecord,
-    Distributions,
-    keyed_columns,
-)
+from txndb.sql.statistics.columns import ColumnKey, ColumnRecord, Distributions, keyed_columns
 from txndb.sql.statistics.distribution import distribution
 from txndb.sql.statistics.sampling import Sample
 from txndb.txn.api import ReadView

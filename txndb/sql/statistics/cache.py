@@ -25,12 +25,7 @@ from txndb.sql.catalog.statistics import (
     TableStatistics,
     TableSummary,
 )
-from txndb.sql.statistics.columns import (
-    Distributions,
-    column_statistics,
-    decode_distributions,
-    keyed_columns,
-)
+from txndb.sql.statistics.columns import Distributions, column_statistics, decode_distributions, keyed_columns
 from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, after, last_columns
 
 ROWS_MIN: Final = 10

@@ -15,11 +15,7 @@ from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    joined,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,

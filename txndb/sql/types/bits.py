@@ -9,9 +9,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    joined,
-)
+from txndb.sql.large_values import joined
 
 BITS_MAX: Final = 83_886_080
 _LENGTH: Final = struct.Struct("!i")

@@ -25,10 +25,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
-from txndb.sql.large_values import (
-    PART_BYTES,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, paced
 from txndb.sql.types import bits, embeddings, hstore, macaddr, network
 from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext

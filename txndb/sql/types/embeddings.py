@@ -20,12 +20,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float4
-from txndb.sql.types.representations import (
-    Representation,
-    ValueKind,
-    bad_binary,
-    invalid_syntax,
-)
+from txndb.sql.types.representations import Representation, ValueKind, bad_binary, invalid_syntax
 from txndb.sql.types.typmods import Modifier
 from txndb.sql.types.whitespace import BLANKS
 

@@ -11,14 +11,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    CACHED_LENGTH_MAX,
-    PART_BYTES,
-    Progress,
-    joined,
-    paced,
-    paced_sort,
-)
+from txndb.sql.large_values import CACHED_LENGTH_MAX, PART_BYTES, Progress, joined, paced, paced_sort
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.representations import (

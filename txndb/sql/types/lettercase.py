@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from txndb.sql.large_values import (
-    CACHED_LENGTH_MAX,
-    FEW_PARTS,
-    joined,
-)
+from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined
 
 
 def lower(value: str) -> str:

@@ -22,10 +22,7 @@ from msgspec.structs import replace
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, paced
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import DEFINITIONS, JSONB, MULTIRANGES, SqlType, element_of, values_of

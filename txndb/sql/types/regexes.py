@@ -21,9 +21,7 @@ import regex
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    text_cache,
-)
+from txndb.sql.large_values import text_cache
 
 Match = regex.Match[str]
 MATCH_S_MAX: Final = 0.5

@@ -16,10 +16,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
-from txndb.sql.large_values import (
-    paced,
-    pause,
-)
+from txndb.sql.large_values import paced, pause
 from txndb.sql.types import bits, lsn, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval

@@ -5,16 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from txndb.cluster.environment import Environment
-from txndb.raft.types import (
-    KIND_NORMAL,
-    Entry,
-)
+from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.command import decode_command
 from txndb.ranges.replica import RESOLVED_COPIES, NodeResources, Replica, brings_data, stores_statistics
-from txndb.resources.limits import (
-    LATE_STATISTICS_BYTES_MAX,
-    LOG_ROOM_BYTES_MIN,
-)
+from txndb.resources.limits import LATE_STATISTICS_BYTES_MAX, LOG_ROOM_BYTES_MIN
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
 

@@ -11,14 +11,8 @@ from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.errors import TxndbError
 from txndb.primitives.ids import RangeId
-from txndb.raft.types import (
-    Role,
-)
-from txndb.resources.limits import (
-    HEARTBEAT_MISSED_US,
-    LOG_ROOM_BYTES_MIN,
-    LOG_TRUNCATE_BYTES_MIN,
-)
+from txndb.raft.types import Role
+from txndb.resources.limits import HEARTBEAT_MISSED_US, LOG_ROOM_BYTES_MIN, LOG_TRUNCATE_BYTES_MIN
 from txndb.storage.raftlog import RaftLog, ReplicaLog
 from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
 from txndb.storage.versioned import VersionedEngine

@@ -25,13 +25,7 @@ from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.cluster.wire.messages import RaftEnvelope, YieldRequest
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
-from txndb.raft.types import (
-    AnyMessage,
-    Append,
-    Ready,
-    Snapshot,
-    SnapshotMessage,
-)
+from txndb.raft.types import AnyMessage, Append, Ready, Snapshot, SnapshotMessage
 from txndb.ranges import api
 from txndb.ranges.command import Command
 from txndb.ranges.contention import ContentionLog
@@ -55,9 +49,7 @@ from txndb.ranges.outputs import (
     WakeIn,
 )
 from txndb.ranges.replica import NodeResources, Replica
-from txndb.ranges.state import (
-    PreparedAttempt,
-)
+from txndb.ranges.state import PreparedAttempt
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
 

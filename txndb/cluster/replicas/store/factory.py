@@ -10,22 +10,11 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.primitives.ids import RangeId, ReplicaId
 from txndb.raft.core import Raft
-from txndb.raft.types import (
-    Config,
-    HardState,
-    Options,
-)
+from txndb.raft.types import Config, HardState, Options
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.replica import NodeResources, Replica
-from txndb.ranges.state import (
-    RAFT_INITIAL_INDEX,
-    RAFT_INITIAL_TERM,
-    RangeState,
-)
-from txndb.resources.limits import (
-    BULK_US,
-    GATHER_US,
-)
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, RangeState
+from txndb.resources.limits import BULK_US, GATHER_US
 from txndb.storage.raftlog import RaftLog
 
 

@@ -22,17 +22,9 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, StoreError
-from txndb.raft.types import (
-    NEVER_US,
-    Entry,
-    Ready,
-    Snapshot,
-    SoftState,
-)
+from txndb.raft.types import NEVER_US, Entry, Ready, Snapshot, SoftState
 from txndb.ranges.descriptor import node_of
-from txndb.ranges.outputs import (
-    RaftReady,
-)
+from txndb.ranges.outputs import RaftReady
 from txndb.storage.raftlog import PendingFlush, RaftLog
 
 

@@ -13,19 +13,11 @@ from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.errors import InternalError
 from txndb.primitives.ids import RangeId
-from txndb.raft.types import (
-    Ready,
-    Snapshot,
-    SnapshotMessage,
-)
+from txndb.raft.types import Ready, Snapshot, SnapshotMessage
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import (
-    RangeState,
-    delete_records,
-    delete_state,
-)
+from txndb.ranges.state import RangeState, delete_records, delete_state
 from txndb.storage.engine import WriteBatch
 
 

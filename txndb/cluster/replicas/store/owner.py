@@ -13,9 +13,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import (
-    Effect,
-)
+from txndb.ranges.state import Effect
 
 
 class StoreNode(Protocol):

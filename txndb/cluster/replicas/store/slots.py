@@ -7,9 +7,7 @@ import asyncio
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.errors import InternalError
 from txndb.primitives.ids import RangeId
-from txndb.raft.types import (
-    Ready,
-)
+from txndb.raft.types import Ready
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
 from txndb.storage.raftlog import ReplicaLog

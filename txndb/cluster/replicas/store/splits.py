@@ -13,26 +13,12 @@ from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.errors import InternalError, TxndbError
 from txndb.primitives.ids import NodeId
-from txndb.raft.types import (
-    AnyMessage,
-    Append,
-)
+from txndb.raft.types import AnyMessage, Append
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.outputs import (
-    Handover,
-    SplitApplied,
-)
+from txndb.ranges.outputs import Handover, SplitApplied
 from txndb.ranges.sizes import SizeSketch
-from txndb.ranges.state import (
-    RAFT_INITIAL_INDEX,
-    RAFT_INITIAL_TERM,
-    RangeState,
-    delete_state,
-)
-from txndb.resources.limits import (
-    ELECTION_MAX_US,
-    HEARTBEAT_US,
-)
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, RangeState, delete_state
+from txndb.resources.limits import ELECTION_MAX_US, HEARTBEAT_US
 from txndb.storage.engine import WriteBatch
 from txndb.storage.raftlog import RaftLog
 

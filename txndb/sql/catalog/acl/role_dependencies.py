@@ -7,14 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from txndb.sql.catalog.acl.lists import Owned, noun
-from txndb.sql.catalog.descriptors import (
-    PUBLIC,
-    PUBLIC_SCHEMA_ID,
-    Acl,
-    DatabaseDesc,
-    TableDesc,
-    ViewDesc,
-)
+from txndb.sql.catalog.descriptors import PUBLIC, PUBLIC_SCHEMA_ID, Acl, DatabaseDesc, TableDesc, ViewDesc
 
 
 class Reason(enum.Enum):

@@ -8,11 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import (
-    FeatureNotSupportedError,
-    TxndbError,
-    sql_error,
-)
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.copy.binary import HEADER, TRAILER, row_writer

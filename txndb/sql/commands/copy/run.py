@@ -11,13 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from txndb.errors import (
-    FeatureNotSupportedError,
-    QueryCanceledError,
-    RetryError,
-    SqlError,
-    TxndbError,
-)
+from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table

@@ -4,25 +4,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import (
-    Iterable,
-    Sequence,
-)
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from txndb.errors import (
-    FeatureNotSupportedError,
-    sql_error,
-)
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.ddl.options import given_options
 from txndb.sql.parse import ast
-from txndb.sql.parse.ast.replication import (
-    AlterSubscription,
-    SubscriptionAction,
-)
+from txndb.sql.parse.ast.replication import AlterSubscription, SubscriptionAction
 from txndb.sql.types.lsn import parse_lsn
 from txndb.sql.types.representations import NAME_BYTES_MAX
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import (
-    Iterator,
-)
+from collections.abc import Iterator
 
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, SubscriptionDesc, TableDesc
@@ -12,9 +10,7 @@ from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import Publisher, quote_name
-from txndb.sql.subscriptions.state import (
-    JobState,
-)
+from txndb.sql.subscriptions.state import JobState
 from txndb.sql.types.core import INT2, INT4, INT8
 from txndb.sql.workers.subscriptions.tables import schema_name_of
 

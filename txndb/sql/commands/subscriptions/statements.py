@@ -8,19 +8,13 @@ Invariant: while a slot that CREATE SUBSCRIPTION has asked for may exist, a subs
 from __future__ import annotations
 
 import asyncio
-from collections.abc import (
-    Sequence,
-)
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import (
-    SqlError,
-    TxndbError,
-    sql_error,
-)
+from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
@@ -49,11 +43,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.publisher import Publisher
-from txndb.sql.subscriptions.state import (
-    JobState,
-    Progress,
-    Secrets,
-)
+from txndb.sql.subscriptions.state import JobState, Progress, Secrets
 from txndb.sql.types.lsn import format_lsn
 from txndb.sql.workers.subscriptions.definition import (
     check_unchanged,

@@ -41,10 +41,7 @@ from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, row_t
 from txndb.sql.executor.indexes.vector_index import ENTRY_KINDS
 from txndb.sql.executor.scans.pushdown import Columns, Groups, Nearest, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.large_values import (
-    PAUSING,
-    Pausing,
-)
+from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.plan.expr import (
     And,
     Call,

@@ -15,9 +15,7 @@ import msgspec
 from txndb.errors import InternalError, TxndbError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.sql.bridge import yield_point
-from txndb.sql.large_values import (
-    estimated_bytes,
-)
+from txndb.sql.large_values import estimated_bytes
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL

@@ -17,18 +17,7 @@ from txndb.sql.optimizer.decorrelate import Correlation
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of
 from txndb.sql.optimizer.rules.push_filters import push_at_join
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import (
-    Call,
-    Col,
-    Const,
-    Expr,
-    InSet,
-    MakeArray,
-    Not,
-    columns_of,
-    is_volatile,
-    walk,
-)
+from txndb.sql.plan.expr import Call, Col, Const, Expr, InSet, MakeArray, Not, columns_of, is_volatile, walk
 from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types.representations import ValueKind
 

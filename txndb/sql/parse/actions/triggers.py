@@ -11,12 +11,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
-from txndb.sql.parse.ast.routines import (
-    AlterTrigger,
-    CreateTrigger,
-    DropTrigger,
-    EnableTrigger,
-)
+from txndb.sql.parse.ast.routines import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.tokens import Token
 
 _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}

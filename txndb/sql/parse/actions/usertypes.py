@@ -5,12 +5,7 @@ from __future__ import annotations
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sql.parse.ast.routines import (
-    AlterComposite,
-    AlterDomain,
-    CommentConstraint,
-    CreateComposite,
-)
+from txndb.sql.parse.ast.routines import AlterComposite, AlterDomain, CommentConstraint, CreateComposite
 from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sql.parse.tokens import Token
 

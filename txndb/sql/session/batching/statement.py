@@ -20,10 +20,7 @@ from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.large_values import (
-    PAUSING,
-    Pausing,
-)
+from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions

@@ -24,10 +24,7 @@ from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.scalar.variables import Variables
 from txndb.sql.executor.executable import Executable
-from txndb.sql.large_values import (
-    LONG_INPUT_LENGTH,
-    must_be_interruptible,
-)
+from txndb.sql.large_values import LONG_INPUT_LENGTH, must_be_interruptible
 from txndb.sql.parse import ast
 from txndb.sql.parse.comments import Removals, position_with_comments, remove_comments
 from txndb.sql.parse.lists import Folded, fold_lists, may_have_lists

@@ -12,9 +12,7 @@ from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    text_cache,
-)
+from txndb.sql.large_values import text_cache
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields

@@ -14,12 +14,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    check_room,
-    joined,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, check_room, joined, paced
 from txndb.sql.types.json.scanning import Container, after_blanks, skip, validate
 from txndb.sql.types.json.text import canonical, dump, load
 

@@ -18,12 +18,7 @@ from typing import Any, Final, NamedTuple
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    paced,
-    pause,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, paced, pause
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
 from txndb.sql.types.json.pathtext import Node, like_regex, parse

@@ -13,12 +13,7 @@ from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    pause,
-    text_cache,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, pause, text_cache
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals

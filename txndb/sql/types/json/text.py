@@ -35,14 +35,7 @@ from txndb.sql.large_values import (
     pause,
     tracked,
 )
-from txndb.sql.types.json.scanning import (
-    WINDOW_LENGTH,
-    Container,
-    decoder,
-    scan_whole,
-    skip,
-    validate,
-)
+from txndb.sql.types.json.scanning import WINDOW_LENGTH, Container, decoder, scan_whole, skip, validate
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 
 CACHED_CHARACTERS_MAX: Final = 10_000

@@ -15,13 +15,7 @@ from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    check_room,
-    joined,
-    paced,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, check_room, joined, paced
 from txndb.sql.types.whitespace import BLANKS
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)

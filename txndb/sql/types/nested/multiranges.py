@@ -13,12 +13,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    paced,
-    paced_sort,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, paced, paced_sort
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS

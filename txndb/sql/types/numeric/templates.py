@@ -14,9 +14,7 @@ from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    text_cache,
-)
+from txndb.sql.large_values import text_cache
 from txndb.sql.types.numeric import decimals
 
 _PIECE: Final = re.compile(

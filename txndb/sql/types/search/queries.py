@@ -14,11 +14,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    text_cache,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, text_cache
 from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted, unquoted
 
 

@@ -12,15 +12,7 @@ from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    PART_BYTES,
-    Progress,
-    check_room,
-    paced,
-    paced_sort,
-    pause,
-    text_cache,
-)
+from txndb.sql.large_values import PART_BYTES, Progress, check_room, paced, paced_sort, pause, text_cache
 
 Places = dict[int, int]
 """Maps a lexeme's positions, in ascending order, to their weights: from 0 for D to 3 for A."""

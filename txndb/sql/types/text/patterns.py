@@ -13,9 +13,7 @@ import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    text_cache,
-)
+from txndb.sql.large_values import text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
 

@@ -10,11 +10,7 @@ import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import (
-    PART_BYTES,
-    check_room,
-    text_cache,
-)
+from txndb.sql.large_values import PART_BYTES, check_room, text_cache
 from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 

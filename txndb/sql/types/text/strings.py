@@ -10,15 +10,7 @@ from typing import AnyStr, Final, NoReturn
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import (
-    CACHED_LENGTH_MAX,
-    PART_BYTES,
-    Progress,
-    check_room,
-    counted,
-    joined,
-    paced,
-)
+from txndb.sql.large_values import CACHED_LENGTH_MAX, PART_BYTES, Progress, check_room, counted, joined, paced
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
 

@@ -12,10 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import (
-    Collection,
-    Sequence,
-)
+from collections.abc import Collection, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Final
@@ -39,11 +36,7 @@ from txndb.sql.subscriptions.connection import PublisherError
 from txndb.sql.subscriptions.pgoutput import Relation, RowChange, Truncate, parse_message
 from txndb.sql.subscriptions.publisher import ColumnName
 from txndb.sql.subscriptions.receiver import SourceTransaction
-from txndb.sql.subscriptions.state import (
-    Checkpoint,
-    Member,
-    Progress,
-)
+from txndb.sql.subscriptions.state import Checkpoint, Member, Progress
 from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners
 from txndb.sql.workers.subscriptions.tables import find_target, fires_row_triggers, with_partitions
 from txndb.sql.workers.subscriptions.target import Target

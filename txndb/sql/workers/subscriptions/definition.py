@@ -3,44 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Iterable,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import (
-    SqlError,
-    sql_error,
-)
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.jobs.records import (
-    JobType,
-    Status,
-    end_job,
-    read_active,
-    revoke_claim,
-)
+from txndb.sql.jobs.records import JobType, Status, end_job, read_active, revoke_claim
 from txndb.sql.session.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.publisher import Publisher
-from txndb.sql.subscriptions.state import (
-    JobState,
-    Member,
-    Progress,
-    Report,
-    Secrets,
-)
+from txndb.sql.subscriptions.state import JobState, Member, Progress, Report, Secrets
 from txndb.sql.workers.job_runner import new_record, owner_of
 from txndb.sql.workers.subscriptions.tables import check_empty, find_target
 

@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import (
-    AsyncIterator,
-    Hashable,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Hashable, Sequence
 from typing import Final
 
 from txndb.encoding.keys import prefix_end

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import (
-    Collection,
-    Iterator,
-)
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
-from txndb.errors import (
-    sql_error,
-)
+from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of

@@ -10,15 +10,11 @@ A table whose triggers fire is copied in one transaction instead, because their 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import (
-    AsyncIterator,
-)
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
-from txndb.errors import (
-    UnavailableError,
-)
+from txndb.errors import UnavailableError
 from txndb.sql.catalog.descriptors import TableDesc, column_type
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -33,12 +29,7 @@ from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import Relation
 from txndb.sql.subscriptions.publisher import Publisher
-from txndb.sql.subscriptions.state import (
-    Checkpoint,
-    Member,
-    Report,
-    Skips,
-)
+from txndb.sql.subscriptions.state import Checkpoint, Member, Report, Skips
 from txndb.sql.types.encodings import UTF8
 from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners
 from txndb.sql.workers.subscriptions.tables import (

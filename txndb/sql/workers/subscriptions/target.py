@@ -6,11 +6,7 @@ from collections.abc import Collection, Sequence
 from itertools import compress
 from typing import Final
 
-from txndb.errors import (
-    ProtocolError,
-    SqlError,
-    sql_error,
-)
+from txndb.errors import ProtocolError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext

@@ -15,43 +15,24 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import (
-    Callable,
-    Coroutine,
-    Sequence,
-)
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.errors import (
-    InternalError,
-    TxndbError,
-    best_effort,
-    log_if_internal,
-    sql_error,
-)
+from txndb.errors import InternalError, TxndbError, best_effort, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.records import (
-    JobError,
-)
+from txndb.sql.jobs.records import JobError
 from txndb.sql.session.guard import CANCEL_AGAIN_S
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.publisher import ColumnName, Publisher
 from txndb.sql.subscriptions.receiver import FEEDBACK_S, Receiver
-from txndb.sql.subscriptions.state import (
-    Checkpoint,
-    Failure,
-    Member,
-    Progress,
-    Report,
-    Secrets,
-)
+from txndb.sql.subscriptions.state import Checkpoint, Failure, Member, Progress, Report, Secrets
 from txndb.sql.types.lsn import format_lsn
 from txndb.sql.workers.subscriptions.applier import Applier, is_transient
 from txndb.sql.workers.subscriptions.definition import connected, other_system, run_ddl_step, store

@@ -6,22 +6,13 @@ were applied one by one. As in PostgreSQL, only row triggers fire.
 
 from __future__ import annotations
 
-from collections.abc import (
-    Callable,
-    Coroutine,
-    Hashable,
-    Sequence,
-)
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from contextlib import nullcontext
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
-from txndb.errors import (
-    ProtocolError,
-    TxndbError,
-    sql_error,
-)
+from txndb.errors import ProtocolError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.executor.codegen import Row, Rows
@@ -32,16 +23,12 @@ from txndb.sql.executor.modify.state import ROW_WORK, RelationState
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes, written_rows
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writes.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
-from txndb.sql.jobs.records import (
-    TEXT_CHARS_MAX,
-)
+from txndb.sql.jobs.records import TEXT_CHARS_MAX
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import UNCHANGED, RowChange
-from txndb.sql.subscriptions.state import (
-    Skips,
-)
+from txndb.sql.subscriptions.state import Skips
 from txndb.sql.workers.subscriptions.finder import Matches
 from txndb.sql.workers.subscriptions.ownership import as_owner
 from txndb.sql.workers.subscriptions.target import Target
