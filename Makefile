@@ -26,6 +26,8 @@ PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
 LIVE := live_postgres or old_releases
+# Collecting the whole suite takes each worker ten seconds, so a target with few tests names their files.
+files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | sort)
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -59,7 +61,7 @@ test-slow: $(STAMP)
 
 # These tests load the machine, so no other worker runs beside them.
 test-alone: $(STAMP)
-	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0
+	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0 $(call files_marked,alone)
 
 test-all: test
 	$(MAKE) test-slow
@@ -104,7 +106,7 @@ canaries: $(STAMP)
 
 fuzz: $(STAMP)
 	TXNDB_FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout $$((600 + 10 * $(EXAMPLES))) \
-		-o faulthandler_timeout=$$((630 + 10 * $(EXAMPLES))) -m fuzz $(FUZZ_ARGS) tests
+		-o faulthandler_timeout=$$((630 + 10 * $(EXAMPLES))) -m fuzz $(FUZZ_ARGS) $(call files_marked,fuzz)
 
 busy: $(STAMP)
 	TXNDB_BUSY_ROWS=$(ROWS) $(PYTEST) -q -p no:randomly --timeout $$((600 + $(ROWS) / 50)) \
