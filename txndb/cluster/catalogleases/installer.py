@@ -12,6 +12,7 @@ from txndb.cluster.role import NodeRole
 from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.txn.api import ReadView
 from txndb.txn.reads.snapshots import SnapshotReads
@@ -100,7 +101,7 @@ class Installer:
         for lease in self._table.leases():
             if lease.catalog.version >= newest.version:
                 continue
-            for key in write_set(lease.catalog, newest):
+            for key in _changed_keys(lease.catalog, newest):
                 end = min(lease.not_after, lease.ended.get(key, TIMESTAMP_MAX))
                 if end >= read_ts:
                     raise InternalError(
@@ -108,3 +109,11 @@ class Installer:
                         f"once: version {lease.catalog.version} is leased until timestamp {end}, but "
                         f"version {newest.version} had replaced it by timestamp {read_ts}"
                     )
+
+
+def _changed_keys(older: Catalog, newest: Catalog) -> frozenset[LookupKey]:
+    """Return the write set between two catalogs. It is cached, because the simulator validates after every event."""
+    keys = newest.derived.get(older.stamp)
+    if not isinstance(keys, frozenset):
+        keys = newest.derived[older.stamp] = write_set(older, newest)
+    return keys
