@@ -28,6 +28,7 @@ RELEASES = {
     11: "a7836d99",
     12: "2ad77b84",
     13: "02d59365",
+    14: "ae53ddc7",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 

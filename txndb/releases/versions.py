@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.14.0"
+RELEASE: Final = "0.15.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 14
+BINARY_VERSION: Final = 15
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -157,3 +157,6 @@ class Since:
 
     COLLATED_REFERENCES: Final = 14
     """A foreign key may use a unique index that gives a column another collation."""
+
+    DISK_STALLS: Final = 15
+    """Nodes tell each other when their disks have stalled (rule A1)."""
