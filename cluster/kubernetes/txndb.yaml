@@ -1,6 +1,7 @@
 # Three nodes. Build the image from cluster/compose/Dockerfile, push it to your registry, and name it in `image` below.
 # The hosts need chronyd, with `bindcmdaddress 0.0.0.0` and `cmdallow` for the pods' network. If a pod cannot reach it,
-# commits wait for the kernel's larger estimate of the clock's error: see docs/guides/clocks.md. Then:
+# commits wait for the kernel's larger estimate of the clock's error. Give chronyd three time servers, and have it poll
+# them often (`minpoll 2 maxpoll 3`): with its default interval, commits wait up to 0.1 s. See docs/guides/clocks.md. Then:
 #   txndb cert ca && txndb cert node txndb-sql txndb-sql.default.svc txndb-0.txndb txndb-1.txndb txndb-2.txndb --out node-certs
 #   kubectl create secret generic txndb-certs --from-file node-certs
 #   kubectl apply -f cluster/kubernetes/txndb.yaml

@@ -20,11 +20,13 @@ import pytest
 
 import txndb
 from tests.support.waiting import wait_until
+from txndb.clock import Clock
 from txndb.clock.source import ErrorSource
+from txndb.cluster.clocks import problems
 from txndb.errors import StoreError
 from txndb.server import chrony
 from txndb.server.chrony import Chronyd, decode_report, request_report
-from txndb.server.timesource import make_time_source
+from txndb.server.timesource import AutoTime, make_time_source
 from txndb.tools.localcluster import HOST, LocalNode
 
 SEARCH_PATH = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin"])
@@ -162,3 +164,36 @@ def test_truncated_chronyd_replies_and_replies_to_other_requests_are_ignored():
 def test_malformed_clock_settings_are_refused(setting):
     with pytest.raises(StoreError, match="expected chronyd=IP:PORT"):
         make_time_source(f"auto,{setting}")
+
+
+def test_node_warns_of_an_aging_measurement_and_names_the_address_of_a_silent_chronyd(monkeypatch):
+    reports = {}
+    monkeypatch.setattr(chrony, "request_report", reports.get)
+    address = (HOST, free_udp_port())
+    chronyd = Chronyd(address)
+    source = AutoTime(chronyd)
+    source.leave_host()
+    clock = Clock(source, 10_000)
+    log = []
+    warnings = problems.EarlyWarnings(clock, log.append)
+
+    def lines_at_age(age_s):
+        reports[address] = chrony.Report(100.0, (chrony.time.time_ns() // 1000) - age_s * 1_000_000, False)
+        chronyd.poll()
+        log.clear()
+        warnings.check()
+        warnings.check()
+        return log
+
+    assert lines_at_age(500) == []
+    (warning,) = lines_at_age(700)
+    assert (
+        "grown to 35 ms, and this node stops serving at 50 ms: chronyd last measured the clock 70" in warning
+    )
+    assert lines_at_age(4) == []
+    reports.clear()
+    monkeypatch.setattr(chrony, "REPORT_LASTS_US", -1)
+    warnings.check()
+    silence = f"chronyd does not answer at UDP address {HOST}:{address[1]}"
+    assert silence in log[0]
+    assert silence in problems.describe_error(clock)

@@ -25,8 +25,8 @@ class Clock:
     """A node's hybrid logical clock, with its own clock error and the cluster-wide bound on every node's error.
 
     `error_bound_us` is a replicated setting, which is raised before a second host joins (rule T1). While it is being
-    raised, `latest_bound_us` may still be the old, smaller bound. Timestamps are limited by `latest_bound_us`, and
-    waits by `error_bound_us`.
+    raised or lowered (rule A4), `latest_bound_us` may be the smaller of the two bounds. Timestamps are limited by
+    `latest_bound_us`, and waits by `error_bound_us`.
     """
 
     def __init__(self, source: TimeSource, error_bound_us: int = 0) -> None:
@@ -97,7 +97,7 @@ class Clock:
 
     def within_bound(self) -> bool:
         """Return whether the node's clock error is within the bound, according to its time source and the other
-        members. If not, the node must stop serving (rules T1 and T8). While the bound is being raised the smaller one
+        members. If not, the node must stop serving (rules T1 and T8). While the bound is being changed the smaller one
         applies, because a larger error could put `latest()` in the past.
         """
         return (

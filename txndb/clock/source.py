@@ -47,3 +47,11 @@ class TimeSource(Protocol):
     def on_step(self) -> None:
         """Discard what was measured about the wall clock's error, because the clock has been stepped."""
         return
+
+    def explain_error(self, off_host: bool = False) -> str:
+        """Tell an operator what `error_us` rests on, such as the age of a measurement, or return "" if it is plain."""
+        return ""
+
+    def fault(self) -> str:
+        """Return why the source has fallen back to a worse estimate of the error, or "" if it has not."""
+        return ""

@@ -49,6 +49,8 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     """How far database time is ahead of wall time (rule T9). It is the same on all members."""
     time_offset_changed_us: int = 0
     """The wall time at which the offset last changed, or 0 if it never did."""
+    bound_number: int = 0
+    """The number of the last change of the clock error bound that this node knows of (rule A4)."""
 
     @property
     def left_host(self) -> bool:

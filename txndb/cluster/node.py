@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.cluster import activity, probes, tracer, yield_requests
-from txndb.cluster.clocks import bound
+from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
@@ -752,6 +752,8 @@ class Node:
             return answer
         if method == bound.METHOD:
             return await self.clock_bound.on_call(payload)
+        if method == lowering.METHOD:
+            return await self.clock_keeper.lowering.on_call(payload)
         if method == version.METHOD:
             return await self.version.on_call(payload)
         if method == clockwatch.METHOD:

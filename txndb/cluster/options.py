@@ -12,6 +12,7 @@ from txndb.ranges.replica import Replica
 from txndb.releases.versions import BINARY_VERSION
 from txndb.resources.limits import (
     APPEND_BYTES_MAX,
+    BOUND_WINDOW_US,
     CATALOG_LEASE_US,
     ELECTION_MAX_US,
     ELECTION_MIN_US,
@@ -61,11 +62,12 @@ class RaftOptions(msgspec.Struct, frozen=True):
 
 
 class NodeOptions(msgspec.Struct, frozen=True):
-    """A node's settings. `error_bound_us` is the clock error bound of a new cluster."""
+    """A node's settings. `error_bound_us` is the clock error bound of a new cluster, and the lowest it falls to."""
 
     locality: dict[str, str] = {}
     host_id: str = ""
     error_bound_us: int = 0
+    bound_window_us: int = BOUND_WINDOW_US
     binary_version: int = BINARY_VERSION
     """The newest cluster version that the node supports. It is lowered only to imitate an older binary."""
     gc_every_us: int = GC_EVERY_US

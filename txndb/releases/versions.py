@@ -160,3 +160,5 @@ class Since:
 
     DISK_STALLS: Final = 15
     """Nodes tell each other when their disks have stalled (rule A1)."""
+    FALLING_CLOCK_BOUND: Final = 15
+    """Members lower the clock error bound, and number its changes (rule A4)."""

@@ -143,6 +143,8 @@ still commit holds locks in it.
 
 FUTURE_US_MAX: Final = 10_000_000
 """A read this far ahead of the leaseholder's clock is refused instead of waited for (rule T2)."""
+BOUND_WINDOW_US: Final = 600_000_000
+"""The clock error bound is not lowered below twice any error that a member has had in this time (rule A4)."""
 
 # transactions
 ENTRY_WRITES_MAX: Final = 4_000

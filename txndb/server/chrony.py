@@ -125,6 +125,8 @@ class Chronyd:
         self._polled_step_count = 0
         self._stale_reference_us = 0
         """The time of the measurement that chronyd reported right after the last step. It may precede the step."""
+        self._unobserved_us = 0
+        """The age of chronyd's last measurement at the last usable report."""
 
     def error_us(self) -> int | None:
         """Return the bound, or None if there is no usable report from the last five seconds and since the last step."""
@@ -139,6 +141,17 @@ class Chronyd:
             return None
         age_us = monotonic_ns() // 1000 - bound.asked_us
         return None if age_us > REPORT_LASTS_US else bound.error_us + age_us * DRIFT_PPM // 1_000_000 + 1
+
+    def fault(self) -> str:
+        """Return why there is no bound, or "" if there is one."""
+        if self.error_us() is not None:
+            return ""
+        host, port = self._address
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return f"chronyd does not answer at UDP address {address} or has no current measurement"
+
+    def describe_measurement(self) -> str:
+        return f"chronyd last measured the clock {self._unobserved_us // 1_000_000} s ago"
 
     def on_step(self) -> None:
         """Ignore chronyd until its next measurement, because it may not know of the step before that."""
@@ -156,7 +169,7 @@ class Chronyd:
             self._stale_reference_us = report.reference_us
         if report.reference_us == self._stale_reference_us:
             return
-        unobserved_us = abs(time.time_ns() // 1000 - report.reference_us)
+        self._unobserved_us = unobserved_us = abs(time.time_ns() // 1000 - report.reference_us)
         error_us = report.error_us + unobserved_us * DRIFT_PPM / 1_000_000
         if report.is_reference_clock:
             error_us += self._reference_error_us

@@ -93,6 +93,14 @@ class AutoTime(SystemTime):
     def on_step(self) -> None:
         self._chronyd.on_step()
 
+    def explain_error(self, off_host: bool = False) -> str:
+        if self._shares_host and not off_host:
+            return ""
+        return self._chronyd.fault() or self._chronyd.describe_measurement()
+
+    def fault(self) -> str:
+        return "" if self._shares_host else self._chronyd.fault()
+
 
 def _make_chronyd(spec: str) -> Chronyd:
     """Build the client of chronyd from the settings that follow `auto`."""

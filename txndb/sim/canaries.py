@@ -27,6 +27,7 @@ import click
 import msgspec
 
 from txndb.sim.options import (
+    BOUND_RAISED,
     JOB,
     LATE_WRITE,
     SHARD,
@@ -102,6 +103,7 @@ CANARIES: Final = tuple(
         ("T5", "a commit timestamp may lie below a version that was read", BEYOND),
         ("T7", "a node waits for only half of its clock's error", (), (), True),
         ("T8", "a clock is used after a step without asking the other members", BEYOND),
+        ("A4", "the clock error bound falls without waiting out the old one", (BOUND_RAISED,)),
         ("L1", "a new leader serves at once, with read_ts at zero", FALLS, (), True),
         ("L1-locks", "a new leader does not rebuild the locks of prepared transactions", FALLS),
         ("L2", "reads are answered without checking the lease", DEPOSED, READING),

@@ -212,6 +212,9 @@ The cluster must then raise its clock error bound, which needs every member to b
 therefore never loses a machine. Only runs of the real database enable it.
 """
 ELSEWHERE_US: Final = 40_000
+BOUND_RAISED: Final = "bound_raised"
+"""The fault that raises the clock error bound for a node that then stays away, so that the bound falls again."""
+BOUND_RAISED_SHARE: Final = 0.08
 REGIONS_SHARE: Final = 0.1
 REGION_DELAY_US_MAX: Final = 50_000
 REGION_FAULTS: Final = {"crash": "region_down", "net": "region_cut"}
@@ -349,6 +352,7 @@ def draw_options(
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
     options = _with_rare(options, used) if rare else options
     options = _with_subscription(_with_stream(options)) if sql and DATABASE in allowed else options
+    options = _with_falling_bound(options) if sql and "clock" in allowed else options
     return _with_regions(options, used) if sql else options
 
 
@@ -494,6 +498,18 @@ def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
             range_merge_after=rng.choice((1, 500_000)),
             consistency_check_interval=rng.choice((0, 4_000_000)),
         ),
+    )
+
+
+def _with_falling_bound(options: WorldOptions) -> WorldOptions:
+    """In some runs, raise the clock error bound now and then, and let it fall within a second (rule A4)."""
+    rng = derive(options.seed, BOUND_RAISED)
+    if rng.random() >= BOUND_RAISED_SHARE or not options.real_time_holds:
+        return options
+    return msgspec.structs.replace(
+        options,
+        fault_kinds=options.fault_kinds + (BOUND_RAISED,) * max(1, len(options.fault_kinds) // 2),
+        clock=msgspec.structs.replace(options.clock, bound_window_us=rng.choice((1, 300_000, 1_000_000))),
     )
 
 

@@ -24,15 +24,18 @@ Invariants:
 2. A member syncs E to its stored identity before it answers, so a restart does not forget it.
 3. A member that cannot stay within the new E refuses, and the join fails with its name; no member stops serving. A
    member whose clock is not being corrected has stopped serving already: it accepts any E and does not affect its size.
-4. Neither the E of `earliest` nor that of `latest` ever shrinks, even under concurrent raises.
+4. No raise shrinks the E of `earliest`, even among concurrent raises.
+5. Nothing that was sent before a member took a step of a lowering (`txndb.cluster.clocks.lowering`) can undo that step.
 
-E is never lowered here: that would require waiting out the old E on every member.
+Invariant 5 rests on the *number* of a change, which members store and send with the bound (rule A4). A raise takes the
+smallest even number that no member exceeds, and a lowering the smallest odd one. A member refuses a step with a lower
+number than its own. Concurrent changes in the same direction share a number, and so do not disturb each other.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 import msgspec
@@ -45,7 +48,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
-from txndb.errors import ProtocolError, StoreError, UnavailableError, best_effort
+from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError, best_effort
 from txndb.primitives.ids import NodeId
 
 METHOD = "clock-bound"
@@ -67,7 +70,7 @@ OUTGROWN_MAX_US = 50_000
 """The largest error for which a member raises the clock error bound on its own behalf. Beyond it, the member stops
 serving.
 
-Otherwise a host whose time daemon reaches no server would permanently slow every commit in the cluster.
+Otherwise a host whose time daemon reaches no server would slow every commit in the cluster.
 """
 
 ASK = 0
@@ -86,6 +89,8 @@ class BoundCall(msgspec.Struct, frozen=True, array_like=True):
     """The members that the raise covers, or None if unspecified."""
     to: NodeId = NodeId(0)
     """The intended recipient, since addresses get reused, or 0 if unspecified."""
+    number: int | None = None
+    """The number of the raise, or None from a release that has no numbers."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -124,6 +129,13 @@ class ClockBound:
         """This member's own error at the last check."""
         self._last_error = ""
         """Why the last attempt to raise E for this member's own clock failed."""
+        self._stepped_us: int | None = None
+        """The monotonic time at which this member last took a step of a raise."""
+
+    def has_raised_within(self, duration_us: int) -> bool:
+        """Return whether this member has recently taken a step of a raise."""
+        stepped_us = self._stepped_us
+        return stepped_us is not None and self._node.env.time.monotonic_us() - stepped_us < duration_us
 
     def is_outgrown(self) -> bool:
         """Return whether this node's clock error is about to exceed the bound, and raising the bound can help. Called
@@ -190,13 +202,13 @@ class ClockBound:
         comparison = await compare(self._node.env, self._node.clock, newcomer.address, span_us)
         return comparison is not None and not comparison.agrees
 
-    async def spread(self, settled_us: int) -> None:
+    async def spread(self, settled_us: int, number: int) -> None:
         """Raise the clock error bound for a cluster that now spans several hosts. `settled_us` is a bound that,
-        according to another node, all members already use.
+        according to another node, all members already use, and `number` is that node's number of the bound.
         """
         error_us = self._node.env.time.error_us(off_host=True)
         if 0 < settled_us >= error_us:
-            await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
+            await self._adopt(number, settled_us, settled_us, off_host=True, settled_us=settled_us)
         else:
             await self._raise_above_errors(error_us, off_host=True, members=self._members_to_ask(None))
         await self.wait_out_shared_clock()
@@ -211,13 +223,16 @@ class ClockBound:
     async def _raise_above_errors(self, error_us: int, *, off_host: bool, members: list[Member]) -> None:
         """Raise the bound above the clock errors of the given members and of this node."""
         _check_bounded(error_us)
+        number = 0
         for member in members:
-            error_us = max(error_us, await self._send_step(member, BoundCall(ASK, 0, off_host)))
+            its_error_us, its_number = await self._send_step(member, BoundCall(ASK, 0, off_host, number=0))
+            error_us = max(error_us, its_error_us)
+            number = max(number, its_number + its_number % 2)
         _check_bounded(error_us)
         bound_us = self._node.identity.error_bound_us
         if not 0 < bound_us >= error_us:
-            bound_us = _with_margin(error_us) if off_host else error_us
-        await self._raise(bound_us, off_host, members)
+            bound_us = with_margin(error_us) if off_host else error_us
+        await self._raise(number, bound_us, off_host, members)
 
     def _members_to_ask(self, newcomer: JoinRequest | None) -> list[Member]:
         """Return the members that must take part in raising the bound, with a rejoining node at its new address.
@@ -229,23 +244,24 @@ class ClockBound:
             members[newcomer.node] = Member(newcomer.node, newcomer.incarnation, newcomer.address)
         return sorted(members.values(), key=lambda member: (member.node == self._node.node, member.node))
 
-    async def _raise(self, bound_us: int, off_host: bool, members: list[Member]) -> None:
+    async def _raise(self, number: int, bound_us: int, off_host: bool, members: list[Member]) -> None:
         """Apply the new bound to `earliest` on all members, then to `latest`, and then announce that all use it."""
         self._node.env.event(f"raising the clock error bound to {bound_us} us")
         nodes = [member.node for member in members]
         for step in (WIDEN_EARLIEST, WIDEN_LATEST):
             for member in members:
-                await self._send_step(member, BoundCall(step, bound_us, off_host, nodes))
+                await self._send_step(member, BoundCall(step, bound_us, off_host, nodes, number=number))
         if not off_host:
             return  # members that share a clock are safe with each other at any E
         for member in members:
             with best_effort():
                 # The raise is complete. A member that misses this message repeats it when it needs to.
-                await self._send_step(member, BoundCall(SETTLED, bound_us, off_host))
+                await self._send_step(member, BoundCall(SETTLED, bound_us, off_host, number=number))
 
-    async def _send_step(self, member: Member, call: BoundCall) -> int:
+    async def _send_step(self, member: Member, call: BoundCall) -> tuple[int, int]:
+        """Have a member take a step, and return its clock error and its number of the bound."""
         if member.node == self._node.node:
-            return await self._apply_step(call)
+            return await self._apply_step(call), self._node.identity.bound_number
         request = _encode(msgspec.structs.replace(call, to=member.node))
         try:
             answer = await self._node.env.transport.call(member.address, METHOD, request, CALL_TIMEOUT_US)
@@ -254,18 +270,20 @@ class ClockBound:
                 f"the clock error bound cannot be raised without node {member.node}: {error.message}",
                 hint="Every member must be up when the first node of another host joins.",
             ) from error
-        return int.from_bytes(answer, "big")
+        return int.from_bytes(answer[:8], "big"), int.from_bytes(answer[8:], "big")
 
     async def on_call(self, payload: bytes) -> bytes:
         """Apply one step of raising the bound. Raises `UnavailableError` if the request is meant for another node."""
         call = _decode(payload)
         if call.to not in (0, self._node.node):
             raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
-        return (await self._apply_step(call)).to_bytes(8, "big")
+        answer = (await self._apply_step(call)).to_bytes(8, "big")
+        return answer if call.number is None else answer + self._node.identity.bound_number.to_bytes(8, "big")
 
     async def _apply_step(self, call: BoundCall) -> int:
         node = self._node
         bound_us = call.bound_us
+        self._stepped_us = node.env.time.monotonic_us()
         error_us = node.env.time.error_us(call.off_host)
         if node.identity.left_host and error_us > max(node.identity.latest_bound_us, OUTGROWN_MAX_US):
             error_us = 0  # this member has stopped serving, so it accepts any E (invariant 3)
@@ -276,24 +294,7 @@ class ClockBound:
                 f"the clock error of node {node.node} is up to {error_us} us, which exceeds the proposed "
                 f"cluster-wide clock error bound of {bound_us} us"
             )
-        if call.step == WIDEN_EARLIEST:
-            await self._widen(bound_us, 0)
-        elif call.step == WIDEN_LATEST:
-            if node.identity.error_bound_us < bound_us:
-                raise ProtocolError(
-                    f"request to raise the clock error bound to {bound_us} us arrived out of order: node "
-                    f"{node.node} must first raise the bound for commit wait, which is still "
-                    f"{node.identity.error_bound_us} us"
-                )
-            await self._widen(0, bound_us, off_host=call.off_host)
-        elif call.step == SETTLED:
-            if node.identity.latest_bound_us < bound_us:
-                raise ProtocolError(
-                    f"request to finish raising the clock error bound to {bound_us} us arrived out of "
-                    f"order: node {node.node} must first raise the bound for new timestamps, which is still "
-                    f"{node.identity.latest_bound_us} us"
-                )
-            await self._widen(0, 0, settled_us=bound_us)
+        await self.change(lambda identity: _after_step(identity, call))
         self._check_covers_all_members(call)
         return error_us
 
@@ -316,40 +317,106 @@ class ClockBound:
         off_host = response.off_host
         if off_host is None:
             off_host = compat.infer_left_host(response.error_bound_us)
-        await self._widen(
+        await self._adopt(
+            response.bound_number,
             response.error_bound_us,
             response.latest_bound_us,
             off_host=off_host,
             settled_us=response.settled_us or 0,
         )
 
-    async def _widen(
-        self, earliest_us: int, latest_us: int, *, off_host: bool = False, settled_us: int = 0
+    async def _adopt(
+        self, number: int, earliest_us: int, latest_us: int, *, off_host: bool, settled_us: int
     ) -> None:
-        """Increase this node's clock error bound to at least these values, and sync it (invariants 2 and 4)."""
-        node = self._node
-        clock = self._node.clock
+        """Merge another member's bound into this node's, and sync it.
 
-        async def remember() -> None:
-            # Read and replace in one step: a call of another raise may arrive in the same turn of the loop.
-            identity = node.identity
-            wider = msgspec.structs.replace(
+        A longer wait is always safe. The E of `latest` is ignored if a lowering may have overtaken it (invariant 5),
+        which cannot happen while this node is joining.
+        """
+
+        def merged(identity: Identity) -> Identity:
+            own_number = identity.bound_number
+            new_latest_us = identity.latest_bound_us
+            if number > own_number:
+                new_latest_us = latest_us
+            elif identity.joining or (number == own_number and number % 2 == 0):
+                new_latest_us = max(new_latest_us, latest_us)
+            return msgspec.structs.replace(
                 identity,
                 error_bound_us=max(identity.error_bound_us, earliest_us),
-                latest_bound_us=max(identity.latest_bound_us, latest_us),
+                latest_bound_us=new_latest_us,
                 off_host=identity.left_host or off_host,
-                settled_us=max(identity.settled_bound_us, settled_us),
+                settled_us=min(max(identity.settled_bound_us, settled_us), new_latest_us),
+                bound_number=max(own_number, number),
             )
-            # Waiting longer is safe at once. Using later timestamps is safe only once that is durable.
-            clock.error_bound_us = wider.error_bound_us
-            await node.remember(wider)
-            clock.latest_bound_us = max(clock.latest_bound_us, latest_us)
-            if off_host:
+
+        await self.change(merged)
+
+    async def change(self, changed: Callable[[Identity], Identity]) -> None:
+        """Replace the bound in this node's identity and clock, and sync it (invariant 2). `changed` may refuse by
+        raising an error.
+        """
+        node = self._node
+        clock = node.clock
+
+        async def remember() -> TxndbError | None:
+            # Read and replace in one step: a call of another change may arrive in the same turn of the loop.
+            try:
+                identity = changed(node.identity)
+            except TxndbError as refusal:
+                return refusal
+            # Using later timestamps is safe only once that is durable. Everything else is safe at once.
+            clock.error_bound_us = identity.error_bound_us
+            clock.latest_bound_us = min(clock.latest_bound_us, identity.latest_bound_us)
+            await node.remember(identity)
+            durable_us = min(identity.latest_bound_us, node.identity.latest_bound_us)
+            clock.latest_bound_us = max(clock.latest_bound_us, durable_us)
+            if identity.left_host:
                 node.env.time.leave_host()
                 clock.uses_own_error = True
+            return None
 
         # The caller may be cancelled meanwhile, but clock and identity must change together.
-        await asyncio.shield(node.spawn(remember(), "clock bound"))
+        if (refusal := await asyncio.shield(node.spawn(remember(), "clock bound"))) is not None:
+            raise refusal
+
+
+def _after_step(identity: Identity, call: BoundCall) -> Identity:
+    """Return a member's identity after a step of a raise, or raise an error if it must not take the step."""
+    number = call.number or 0
+    bound_us = call.bound_us
+    if number < identity.bound_number:
+        raise UnavailableError(
+            f"node {identity.node} has taken part in a later change of the clock error bound"
+        )
+    earliest_us, latest_us = identity.error_bound_us, identity.latest_bound_us
+    settled_us = identity.settled_bound_us
+    if identity.joining and number > identity.bound_number:
+        latest_us = settled_us = 0  # It was no member yet, so a lowering may have passed it by.
+    if call.step == WIDEN_EARLIEST:
+        earliest_us = max(earliest_us, bound_us)
+    elif call.step == WIDEN_LATEST:
+        if earliest_us < bound_us:
+            raise ProtocolError(
+                f"request to raise the clock error bound to {bound_us} us arrived out of order: node "
+                f"{identity.node} must first raise the bound for commit wait, which is still {earliest_us} us"
+            )
+        latest_us = max(latest_us, bound_us)
+    elif call.step == SETTLED:
+        if latest_us < bound_us:
+            raise ProtocolError(
+                f"request to finish raising the clock error bound to {bound_us} us arrived out of order: node "
+                f"{identity.node} must first raise the bound for new timestamps, which is still {latest_us} us"
+            )
+        settled_us = max(settled_us, bound_us)
+    return msgspec.structs.replace(
+        identity,
+        error_bound_us=earliest_us,
+        latest_bound_us=latest_us,
+        off_host=identity.left_host or (call.off_host and call.step == WIDEN_LATEST),
+        settled_us=settled_us,
+        bound_number=number,
+    )
 
 
 def first_bound_us(time: TimeSource) -> int:
@@ -360,10 +427,11 @@ def first_bound_us(time: TimeSource) -> int:
             "the node's clock error cannot be bounded",
             hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
         )
-    return _with_margin(error_us) if time.error_source() is ErrorSource.KERNEL else error_us
+    return with_margin(error_us) if time.error_source() is ErrorSource.KERNEL else error_us
 
 
-def _with_margin(error_us: int) -> int:
+def with_margin(error_us: int) -> int:
+    """Return the bound for a cluster on several hosts whose largest clock error is `error_us`."""
     return max(MARGIN * error_us, BOUND_MIN_US)
 
 

@@ -17,6 +17,7 @@ from typing import Final
 from txndb.cluster import compat
 from txndb.cluster.catalogleases.rows import lease_duration_us
 from txndb.cluster.clocks import offset, problems, watch
+from txndb.cluster.clocks.lowering import BoundLowering
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.identity import Identity
 from txndb.cluster.placement.placement import Placement
@@ -38,6 +39,8 @@ class ClockKeeper:
         self._node = node
         self._placement = placement
         self.watch = ClockWatch(node.env, node.clock, tuple(map("=".join, node.options.locality.items())))
+        self.lowering = BoundLowering(node, node.clock_bound)
+        self._warnings = problems.EarlyWarnings(node.clock, lambda text: node.env.event(text))
         self._comparing = False
         self._is_started = False
         self._is_confirming = False
@@ -176,7 +179,7 @@ class ClockKeeper:
     # -- watching a clock that is in use -------------------------------------------------------------------
 
     def on_time(self) -> None:
-        """Raise the clock error bound if that is due, and compare clocks. Called about once a second."""
+        """Raise or lower the clock error bound if that is due, and compare clocks. Called about once a second."""
         node = self._node
         if not self._has_caught_up() and node.clock.time.is_confirmed:
             # A member that shares this clock has reported a higher floor.
@@ -184,6 +187,8 @@ class ClockKeeper:
             self._confirm_in_background()
         if node.clock_bound.is_outgrown():
             node.spawn(node.clock_bound.raise_if_due(), "clock bound")
+        self.lowering.on_time()
+        self._warnings.check()
         if not self._comparing:
             polls_all = compat.polls_all_members(node.version_in_use)
             sample = None if polls_all else self._placement.store_pool.doubtful()

@@ -56,6 +56,7 @@ class HostClockCheck(msgspec.Struct, frozen=True, array_like=True):
     members: list[Member]
     trusted: bool = True
     """Whether the node has served with that host's clock. False while its own check is still running."""
+    bound_number: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -94,7 +95,13 @@ def _describe_host(host: HostClockNode, members: list[Member]) -> HostClockCheck
     host_id = host.options.host_id
     trusted = identity.host_id == host_id
     return HostClockCheck(
-        identity.cluster_id, host.node, host_id, identity.settled_bound_us, members, trusted
+        identity.cluster_id,
+        host.node,
+        host_id,
+        identity.settled_bound_us,
+        members,
+        trusted,
+        identity.bound_number,
     )
 
 
@@ -115,7 +122,7 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
         waited_us = env.time.monotonic_us() - began_us
         if any(response.host_id != host_id for response in answers.values()):
             try:
-                await host.clock_bound.spread(max(response.settled_us for response in answers.values()))
+                await _spread(host, answers)
                 break
             except (UnavailableError, StoreError) as error:  # members may start, or clocks synchronize
                 if problem is None or problem.message != error.message:
@@ -134,6 +141,12 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
     host.clock.placed = True
     host.membership.broadcast_members()  # nodes on other hosts that continued while this one did not serve check again
     on_reached(host)  # covers members that connected since the last request
+
+
+async def _spread(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> None:
+    """Make the clock error bound cover several hosts, with the newest settled bound in the answers if it suffices."""
+    number, settled_us = max((response.bound_number, response.settled_us) for response in answers.values())
+    await host.clock_bound.spread(settled_us, number)
 
 
 def on_reached(host: HostClockNode) -> None:
@@ -181,7 +194,7 @@ async def _regain_trust(host: HostClockNode) -> None:
 
     That is when the clock error bound has been raised to cover several hosts, or when those members do not serve or are
     outnumbered. A connected member that has not answered may be serving, so the wait continues. The bound is not raised
-    on its account, because a raise is permanent.
+    on its account, because the members would stop sharing a clock for good.
     """
     problem = ""
     while True:
@@ -190,7 +203,7 @@ async def _regain_trust(host: HostClockNode) -> None:
         serving = _serving_hosts(answers)
         if _is_host_split(host, serving):
             try:
-                await host.clock_bound.spread(max(response.settled_us for response in answers.values()))
+                await _spread(host, answers)
                 break
             except (UnavailableError, StoreError) as error:
                 if problem != error.message:

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from txndb.cluster.clocks.bound import BoundNode, ClockBound
+from txndb.cluster.clocks.bound import BOUND_MAX_US, BoundNode, ClockBound
 from txndb.cluster.members import advertised
 from txndb.cluster.members.membership import Membership, decode_join_response, encode_join
 from txndb.cluster.members.version import ClusterVersion
@@ -54,6 +54,11 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
             try:
                 return await _ask(node, address, id_only=id_only)
             except (StoreError, ProtocolError):
+                time = node.env.time
+                if time.error_us(off_host=True) > BOUND_MAX_US and (
+                    cause := time.explain_error(off_host=True)
+                ):
+                    node.env.event(f"this host's clock is not synchronized, and {cause}")
                 raise
             except TxndbError as error:
                 refusals += advertised.is_refusal(error)

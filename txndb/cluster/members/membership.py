@@ -220,6 +220,7 @@ class Membership:
                 version=identity.version,
                 time_offset_us=identity.time_offset_us,
                 time_offset_changed_us=identity.time_offset_changed_us,
+                bound_number=identity.bound_number,
             )
         )
 

@@ -297,3 +297,4 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
     version: int = 1
     time_offset_us: int = 0
     time_offset_changed_us: int = 0
+    bound_number: int = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -10,6 +11,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.clock.database_time import DatabaseTime
+from txndb.cluster.clocks.lowering import BoundLowering
 from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import api
@@ -196,6 +198,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
         Variant(Clock, "own_error_us", lambda self: min(self.source.error_us(), self.error_bound_us) // 2)
     ],
     "T8": [Variant(DatabaseTime, "_read_again", lambda self, on_step: self._source.wall_us())],
+    "A4": [Variant(BoundLowering, "_wait_out", lambda self, old_bound_us: asyncio.sleep(0))],
     "L1": [
         Variant(Leaseholder, "_serving_delay_us", lambda self: 0),
         Variant(Timestamps, "highest_earlier_read", lambda self: Timestamp(0)),

@@ -21,6 +21,8 @@ from typing import Final
 import msgspec
 
 from txndb.clock import TimeSource
+from txndb.clock.source import ErrorSource
+from txndb.resources.limits import BOUND_WINDOW_US
 from txndb.sim.machine.loop import VirtualLoop
 
 EPOCH_US: Final = 1_700_000_000_000_000
@@ -38,6 +40,8 @@ class ClockOptions(msgspec.Struct, frozen=True):
     """The largest rate error of a monotonic clock, in parts per million."""
     elsewhere_us: int = 0
     """How much the clock of another host may differ, on top of `error_bound_us`. See `SimClock.move`."""
+    bound_window_us: int = BOUND_WINDOW_US
+    """How long a raised bound stays after the error that needed it (rule A4)."""
 
 
 class SimClock(TimeSource):
@@ -84,6 +88,10 @@ class SimClock(TimeSource):
     def error_us(self, off_host: bool = False) -> int:
         elsewhere_us = self._options.elsewhere_us if off_host or not self._shares_host else 0
         return max(self._own_error_us() + elsewhere_us, self._stated_us)
+
+    def error_source(self) -> ErrorSource:
+        is_measured = self._pinned is None and self.amplitude_us and self._options.drift_ppm_max
+        return ErrorSource.CHRONYD if is_measured else super().error_source()
 
     def _own_error_us(self) -> int:
         if self._pinned is not None:

@@ -209,6 +209,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     options = NodeOptions(
         host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
         error_bound_us=error_bound_us,
+        bound_window_us=shared.clock.bound_window_us,
         binary_version=env.host.binary_version,
         migration_step_keys=16,  # so that faults and transactions meet a half-converted store
         gc_every_us=GC_EVERY_US if real_periods else 1_000_000,
