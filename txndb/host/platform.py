@@ -314,32 +314,45 @@ def machine_memory_bytes() -> int:
 
 def memory_limit_bytes() -> int | None:
     """Return the memory limit of this process's container or service, if it has one."""
-    limits = _cgroup_values("memory.max", "memory/memory.limit_in_bytes")
-    return min((int(words[0]) for words in limits), default=None)
+    # Above `memory.high`, the kernel does not end the process but slows it to a crawl.
+    names = ("memory.max", "memory.high", "memory.limit_in_bytes")
+    limits = [_read_numbers(group / name) for group in _cgroups("memory") for name in names]
+    return min((limit[0] for limit in limits if limit), default=None)
 
 
 def usable_cores() -> int:
     """Return the cores that this process may run on, or fewer if its container or service has a quota."""
     cores = len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1
-    return max(1, min([cores, *(int(quota) // int(period) for quota, period in _cgroup_values("cpu.max"))]))
+    for group in _cgroups("cpu"):
+        older = _read_numbers(group / "cpu.cfs_quota_us") + _read_numbers(group / "cpu.cfs_period_us")
+        quota_and_period = _read_numbers(group / "cpu.max") or older
+        if len(quota_and_period) == 2:
+            cores = min(cores, quota_and_period[0] // quota_and_period[1])
+    return max(1, cores)
 
 
-def _cgroup_values(name: str, *older_paths: str) -> list[list[str]]:
-    """Read the cgroup limit file `name`, such as `memory.max`, for this process's control group and its ancestors.
-
-    Return the words of each file that sets a limit. `older_paths` are the equivalent files of cgroup v1.
+def _cgroups(controller: str) -> list[Path]:
+    """Return the directories of this process's control group and of its ancestors, in cgroup v2 and in the v1 hierarchy
+    of `controller`. A container sees its own group as the root, so the others need not exist.
     """
-    files = [_CGROUPS / path for path in (*older_paths, name)]
+    groups = [_CGROUPS, _CGROUPS / controller]
     with suppress(OSError):
-        own = Path(_OWN_CGROUP.read_text().rpartition("::/")[2].strip())
-        files += [_CGROUPS / group / name for group in (own, *own.parents)]
-    values = []
-    for file in files:
-        with suppress(OSError):
-            values.append(file.read_text().split())
-    return [
-        words for words in values if words and words[0].isdecimal()
-    ]  # A group without a limit says "max".
+        for line in _OWN_CGROUP.read_text().splitlines():
+            controllers, _, path = line.partition(":")[2].partition(":")
+            if not controllers or controller in controllers.split(","):
+                root = _CGROUPS / controller if controllers else _CGROUPS
+                own = Path(path.lstrip("/"))
+                groups += [root / group for group in (own, *own.parents)]
+    return groups
+
+
+def _read_numbers(file: Path) -> list[int]:
+    """Return the numbers in a file of a control group. There are none if it is missing, or says "max" or -1."""
+    with suppress(OSError):
+        words = file.read_text().split()
+        if all(word.isdecimal() for word in words):
+            return [int(word) for word in words]
+    return []
 
 
 def resident_bytes_of(pid: int) -> int:

@@ -97,6 +97,10 @@ _OPTIONS: Final = (
     ("grpc.max_send_message_length", FRAME_BYTES_MAX),
     ("grpc.enable_http_proxy", 0),
     ("grpc.so_reuseport", 0),
+    (
+        "grpc.use_local_subchannel_pool",
+        1,
+    ),  # Otherwise a new channel would share the connection of the one it replaces.
     ("grpc.max_concurrent_streams", 256),
 )
 
@@ -248,6 +252,7 @@ class RpcClient:
                         await call.done_writing()
                         reply = await self._exchange(call, None)
             except TimeoutError:
+                self._replace(address, channel)
                 raise UnavailableError(
                     f"snapshot transfer timed out: no response from the receiver for {STREAM_IDLE_S:g} s"
                 ) from None
