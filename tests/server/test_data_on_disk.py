@@ -74,6 +74,7 @@ def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp
 
 def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
     def compacts_at() -> int:
+        engine.sync()
         newest = max(tmp_path.glob("OPTIONS-*")).read_text()
         return int(re.findall(r"level0_file_num_compaction_trigger=(\d+)", newest)[0])
 
@@ -84,7 +85,10 @@ def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
             engine.flush_memtables()
             assert not engine.is_behind() and compacts_at() == files
         now_s += rocks.BULK_S
-        assert not engine.is_behind() and compacts_at() == 4
+        options_before = sorted(tmp_path.glob("OPTIONS-*"))
+        assert not engine.is_behind() and engine.needs_sync()
+        assert sorted(tmp_path.glob("OPTIONS-*")) == options_before  # `is_behind` runs on the event loop.
+        assert compacts_at() == 4 and not engine.needs_sync()
 
 
 def test_default_cache_size_follows_the_cgroup_memory_limit_and_the_cache_option_accepts_units(

@@ -72,15 +72,14 @@ def test_p3_a_crash_loses_a_random_number_of_unsynced_write_batches() -> None:
     assert kept == {0, 1, 2, 3}
 
 
-def test_p3_flushing_memtables_after_an_unsynced_write_is_refused() -> None:
-    engine = EngineStore(MemoryEngine, Random(1)).open(10)
+def test_p3_flushing_memtables_makes_earlier_writes_durable() -> None:
+    store = EngineStore(MemoryEngine, Random(1))
+    engine = store.open(10)
     engine.write(_put(b"k", b"v" * 20))
     assert engine.needs_flush()
-    with pytest.raises(AssertionError, match="P3"):
-        engine.flush_memtables()
-    engine.sync()
     engine.flush_memtables()
     assert not engine.needs_flush()
+    assert store.crash() == 0
 
 
 def test_io_calls_run_in_order_and_take_simulated_time() -> None:

@@ -49,6 +49,8 @@ def test_disk_space_is_reclaimed_after_point_and_range_deletions(tmp_path: Path)
     def has_shrunk() -> bool:
         for engine in engines:  # This is what a node does in each tick.
             engine.is_behind()
+            if engine.needs_sync():
+                engine.sync()
             if engine.needs_flush():
                 engine.flush_memtables()
         return sum(path.stat().st_size for path in tmp_path.rglob("*")) < DATA_BYTES // 4

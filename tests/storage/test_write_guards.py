@@ -38,17 +38,22 @@ def test_p3_engine_syncs_before_switching_memtables(tmp_path: Path, monkeypatch:
     batch.put(b"k", b"v")
     engine.write(batch)
     order: list[str] = []
-    sync = engine.sync
-
-    def recording_sync() -> None:
-        order.append("sync")
-        sync()
 
     class FlushRecorder:
-        """Wraps the RocksDB handle and records calls to `flush`."""
+        """Wraps the RocksDB handle and records its syncs and flushes."""
 
         def __init__(self, real: object) -> None:
             self.real = real
+
+        def flush_wal(self, sync: bool) -> None:
+            order.append("sync")
+            self.real.flush_wal(sync)  # type: ignore[attr-defined]
+            if (
+                len(order) == 1
+            ):  # The engine holds no lock now, so a write can come in, and needs another sync.
+                late = WriteBatch()
+                late.put(b"late", b"v")
+                engine.write(late)
 
         def flush(self, wait: bool) -> None:
             order.append("switch")
@@ -57,8 +62,7 @@ def test_p3_engine_syncs_before_switching_memtables(tmp_path: Path, monkeypatch:
         def __getattr__(self, name: str) -> object:
             return getattr(self.real, name)
 
-    monkeypatch.setattr(engine, "sync", recording_sync)
     monkeypatch.setattr(engine, "_db", FlushRecorder(engine._db))
     engine.flush_memtables()
     engine.close()
-    assert order[:2] == ["sync", "switch"]
+    assert order == ["sync", "sync", "switch"]

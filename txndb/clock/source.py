@@ -28,6 +28,10 @@ class TimeSource(Protocol):
     def monotonic_us(self) -> int:
         """Microseconds of a clock that never steps and counts while suspended. Read fresh, never cached."""
 
+    def processor_us(self) -> int:
+        """Microseconds of processor time that this process has used. Simulated processes use none."""
+        return 0
+
     def error_us(self, off_host: bool = False) -> int:
         """Return the bound on this node's clock error in microseconds, which is 0 if all members share one clock.
         With `off_host`, return the bound that would apply if they did not.

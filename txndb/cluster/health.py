@@ -1,8 +1,9 @@
 """Reports whether this node can serve, and the cluster's problems as this node sees them.
 
 A member counts as away when it has not answered for some seconds. Its connection state is not enough, because a
-suspended process keeps its connections. A range's health is inferred from which of its replicas' nodes are away, so
-that no quiescent range is woken. Each problem is logged when it begins, changes and ends.
+suspended process keeps its connections. Silence counts only while this node's own event loop keeps up (rule A3).
+A range's health is inferred from which of its replicas' nodes are away, so that no quiescent range is woken. Each
+problem is logged when it begins, changes and ends.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from txndb.cluster import readiness
+from txndb.cluster import loop_watch, readiness
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.machines import count_machines
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import decommissioned
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Policy
 from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
@@ -34,6 +36,10 @@ CHECK_EVERY_S: Final = 1.0
 SILENCE_US: Final = 4_000_000
 _NAMED_MAX: Final = 8
 _RESOLVED_MESSAGES: Final = {
+    "slow": "this node's event loop runs on time again",
+    "disk": "this node's disk works again",
+    "disks": "no other node reports a stalled disk",
+    "slow peers": "no other node reports that it is slow",
     "members": "all nodes are reachable",
     "quorum": "all ranges have a quorum",
     "replicas": "all ranges are fully replicated",
@@ -41,6 +47,7 @@ _RESOLVED_MESSAGES: Final = {
     "collations": "all indexes match the collations of this node",
     "icu": "no node is known to have a different ICU library",
 }
+_OF_PEERS: Final = ("disks", "slow peers", "members", "quorum", "replicas")
 _WARNINGS: Final = {
     "collations": "indexes were built with the collations of another ICU library, and need REINDEX",
     "icu": "the nodes have different ICU libraries, so their collations differ",
@@ -55,7 +62,10 @@ def _format_range_ids(ranges: Sequence[RangeDescriptor]) -> str:
 class Health:
     """Monitors the cluster from one node."""
 
-    def __init__(self, node: NodeRole, clock_keeper: ClockKeeper, collations: CollationMonitor) -> None:
+    def __init__(
+        self, node: NodeRole, clock_keeper: ClockKeeper, store_pool: StorePool, collations: CollationMonitor
+    ) -> None:
+        self._store_pool = store_pool
         self._collations = collations
         self._node = node
         self._clock_keeper = clock_keeper
@@ -64,8 +74,11 @@ class Health:
         self.started = False
         self._start_step = StartStep.CHECKING_HOST
         self.troubles: dict[str, str] = {}
+        self._logged: dict[str, str | None] = {}
         self._logged_elections_won = self._logged_leases_lost = 0
-        self._unhealthy_ranges_inputs: tuple[set[NodeId], Policy, list[Member], int] | None = None
+        self._unhealthy_ranges_inputs: tuple[set[NodeId], set[NodeId], Policy, list[Member], int] | None = (
+            None
+        )
         self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
 
     async def wait_until_serving(self) -> None:
@@ -95,6 +108,8 @@ class Health:
             return readiness.JOINING
         step = self._start_step
         away = self._away()
+        if own_problem := self._own_problem():
+            return own_problem
         if self._has_lost_catalog():
             return readiness.no_quorum(away)
         if step is not StartStep.CHECKING_HOST and (clock_problem := self._clock_keeper.problem()):
@@ -121,6 +136,25 @@ class Health:
             f"{count}). That begins after node_dead_after, or at once with `txndb node decommission {min(lost)}`"
         )
 
+    def _own_problem(self) -> str:
+        """Return a fault of this node that can make other nodes look faulty, or ""."""
+        node = self._node
+        return node.store.disk.problem() or (loop_watch.PROBLEM if node.loop_watch.is_slow else "")
+
+    def _stalled(self) -> set[NodeId]:
+        """Return the members whose disks have stalled, which may include this one."""
+        node = self._node
+        others = self._store_pool.stalled_since_us.keys() & node.live_peers.keys()
+        return others | {node.node} if node.store.disk.is_stalled else others
+
+    def is_slow(self, member: NodeId) -> bool:
+        """Return whether a member that is connected, or this node, has last reported that its event loop runs late."""
+        node = self._node
+        if member == node.node:
+            return node.loop_watch.is_slow
+        report = self._store_pool.reports.get(member)
+        return report is not None and report.is_slow and member in node.live_peers
+
     def _away(self) -> set[NodeId]:
         return {member.node for member in self._node.all_members()} - self.present()
 
@@ -133,23 +167,30 @@ class Health:
             connected_us = self._connected_us = {
                 peer: connected_us.get(peer, now_us) for peer in node.live_peers
             }
+        running_us = node.loop_watch.running_since_us()
         return {node.node, *connected_us}.difference(
             peer
             for peer, since_us in self._silent_since_us.items()
-            if now_us - max(since_us, connected_us.get(peer, 0)) >= SILENCE_US
+            if now_us - max(since_us, connected_us.get(peer, 0), running_us) >= SILENCE_US
         )
 
     def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        """Return the ranges without a quorum, and all under-replicated ranges."""
+        """Return the ranges without a quorum, and all under-replicated ranges. A stalled disk holds no replica."""
         node = self._node
-        state = (self.present(), node.policy, node.all_members(), node.sender.cache.change_count)
+        state = (
+            self.present(),
+            self._stalled(),
+            node.policy,
+            node.all_members(),
+            node.sender.cache.change_count,
+        )
         if state != self._unhealthy_ranges_inputs:
-            self._unhealthy_ranges = self._find_unhealthy_ranges(state[0])
+            self._unhealthy_ranges = self._find_unhealthy_ranges(state[0], state[1])
             self._unhealthy_ranges_inputs = state
         return self._unhealthy_ranges
 
     def _find_unhealthy_ranges(
-        self, present: set[NodeId]
+        self, present: set[NodeId], stalled: set[NodeId]
     ) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
         policy = self._node.policy
         machines = count_machines(self._node.all_members())
@@ -160,7 +201,7 @@ class Health:
             voters = (descriptor.replicas, descriptor.outgoing)
             if voters not in by_voters:
                 has_quorum = quorum.holds(descriptor.config, lambda voter: node_of(voter) in present)
-                by_voters[voters] = has_quorum, len(present.intersection(descriptor.nodes()))
+                by_voters[voters] = has_quorum, len(present.intersection(descriptor.nodes()) - stalled)
             has_quorum, count = by_voters[voters]
             if not has_quorum:
                 without_quorum.append(descriptor)
@@ -171,8 +212,10 @@ class Health:
     def why_not_serving(self) -> str:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
         node would do better."""
+        if disk_problem := self._node.store.disk.problem():
+            return disk_problem
         if self._has_lost_catalog():
-            return "the catalog's range has no quorum"
+            return self._own_problem() or "the catalog's range has no quorum"
         if clock_problem := self._clock_keeper.problem():
             return clock_problem
         if self._collations.has_better_peer():
@@ -182,7 +225,8 @@ class Health:
     def warnings(self) -> list[str]:
         """Return the problems that need an operator although the node serves. They name no objects, because the health
         check needs no login."""
-        return [_WARNINGS[name] for name in self._collations.troubles()]
+        own = [loop_watch.PROBLEM] if self._node.loop_watch.is_slow else []
+        return own + [_WARNINGS[name] for name in self._collations.troubles()]
 
     def _has_lost_catalog(self) -> bool:
         return any(descriptor.start < TABLES for descriptor in self.ranges()[0])
@@ -192,6 +236,8 @@ class Health:
         is not authenticated."""
         if not self._has_lost_catalog():
             return None
+        if self._node.loop_watch.is_slow:
+            return sql_error(SqlState.CANNOT_CONNECT_NOW, loop_watch.PROBLEM, hint="Connect to another node.")
         away = readiness.name_nodes(self._away())
         return sql_error(
             SqlState.CANNOT_CONNECT_NOW,
@@ -204,16 +250,26 @@ class Health:
         """Log changes of the cluster's health for as long as the node runs."""
         while True:
             await asyncio.sleep(CHECK_EVERY_S)
-            before = self.troubles
             self.troubles = self._troubles()
-            for name, resolved_message in _RESOLVED_MESSAGES.items():
-                if self.troubles.get(name) != before.get(name):
-                    self._node.env.event(self.troubles.get(name, resolved_message))
+            self._log_troubles()
             if ("replicas" in self.troubles and not self._node.store.slots) or self.why_not_restored():
                 self._node.sender.client.ask_descriptors()  # the cache may be stale for ranges that are not here
             self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
+        node = self._node
+        troubles = self._collations.troubles()
+        if disk_problem := node.store.disk.problem():
+            troubles["disk"] = disk_problem
+        if node.loop_watch.is_slow:
+            troubles["slow"] = loop_watch.PROBLEM
+        else:
+            troubles |= self._troubles_of_peers()
+        if clock_problem := self._clock_keeper.problem():
+            troubles["clock"] = f"this node does not serve: {clock_problem}"
+        return troubles
+
+    def _troubles_of_peers(self) -> dict[str, str]:
         present = self.present()
         (without_quorum, under_replicated) = self.ranges()
         away = ", ".join(
@@ -221,22 +277,33 @@ class Health:
             for member in self._node.all_members()
             if member.node not in present
         )
-        troubles = self._collations.troubles()
+        others = present - {self._node.node}
+        troubles = {}
+        if stalled := self._stalled() & others:
+            troubles["disks"] = f"stalled disks: {readiness.name_nodes(stalled)}"
+        if slow := list(filter(self.is_slow, self._node.live_peers)):
+            troubles["slow peers"] = f"slow nodes, whose event loops run late: {readiness.name_nodes(slow)}"
         if away:
             troubles["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
         if without_quorum:
             troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(without_quorum)}"
         if under_replicated:
             troubles["replicas"] = f"under-replicated ranges: {_format_range_ids(under_replicated)}"
-        if clock_problem := self._clock_keeper.problem():
-            troubles["clock"] = f"this node does not serve: {clock_problem}"
         return troubles
+
+    def _log_troubles(self) -> None:
+        """Log the problems that have changed. A slow node cannot tell whether those of its peers have ended."""
+        for name, resolved_message in _RESOLVED_MESSAGES.items():
+            is_unknown = name in _OF_PEERS and "slow" in self.troubles
+            if not is_unknown and self.troubles.get(name) != self._logged.get(name):
+                self._logged[name] = self.troubles.get(name)
+                self._node.env.event(self.troubles.get(name, resolved_message))
 
     def _log_lease_changes(self) -> None:
         store = self._node.store
-        if store.flush_loop.leases_lost > self._logged_leases_lost:
+        if store.resources.leases_lost > self._logged_leases_lost:
             self._node.env.event(
-                f"range leases lost: {store.flush_loop.leases_lost - self._logged_leases_lost} "
+                f"range leases lost: {store.resources.leases_lost - self._logged_leases_lost} "
                 "(on this node since the last report, not counting transfers)"
             )
         if store.flush_loop.elections_won > self._logged_elections_won:
@@ -245,7 +312,7 @@ class Health:
                 "(by this node since the last report)"
             )
         self._logged_elections_won = store.flush_loop.elections_won
-        self._logged_leases_lost = store.flush_loop.leases_lost
+        self._logged_leases_lost = store.resources.leases_lost
 
     def metrics(self) -> dict[str, float]:
         node = self._node
@@ -256,6 +323,8 @@ class Health:
             "txndb_ranges_short_of_replicas": len(under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,
             "txndb_disk_free_bytes": node.store.capacity.free_bytes,
+            "txndb_disk_wait_seconds": node.store.disk.waited_us / 1e6,
+            "txndb_event_loop_lag_seconds": node.loop_watch.lag_us / 1e6,
             "txndb_elections_won_total": node.store.flush_loop.elections_won,
-            "txndb_leases_lost_total": node.store.flush_loop.leases_lost,
+            "txndb_leases_lost_total": node.store.resources.leases_lost,
         }

@@ -29,9 +29,10 @@ from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.health import Health
-from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
+from txndb.cluster.loop_watch import LoopWatch
 from txndb.cluster.members import advertised, claim, host_clock, joining, version
 from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.compat import fill_in_host
@@ -124,6 +125,7 @@ class Node:
         self._identity: Identity | None = None
         self.clock = Clock(env.time, options.error_bound_us)
         self.engine = env.open_engine()
+        self.loop_watch = LoopWatch(env.time, round(TICK_S * 1e6))
         self.routes = Routes(self)
         self.relayed_calls = relayed_calls.RelayedCalls(self, self.routes)
         self.calls = Calls(self.routes, env.time)
@@ -149,7 +151,7 @@ class Node:
         self.clock_keeper = ClockKeeper(self, self.placement)
         self.background_tasks = BackgroundTasks(self, self.placement, self.clock_keeper)
         self.split_queue = self.background_tasks.split_queue
-        self.health = Health(self, self.clock_keeper, self.sql.collations)
+        self.health = Health(self, self.clock_keeper, self.placement.store_pool, self.sql.collations)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._attempt_counter = 0

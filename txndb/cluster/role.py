@@ -12,6 +12,7 @@ from typing import Protocol
 
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
+from txndb.cluster.loop_watch import LoopWatch
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
@@ -55,6 +56,7 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     calls: Calls
     routes: Routes
+    loop_watch: LoopWatch
     clock_bound: ClockBound
     scheduler: Scheduler
     retired: asyncio.Event

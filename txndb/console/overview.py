@@ -28,6 +28,7 @@ _STATES: Final = {
     "dead": "bad",
     "silent": "bad",
     "not serving": "bad",
+    "slow": "warning",
     "decommissioning": "warning",
     "draining": "warning",
     "drained": "warning",
@@ -159,7 +160,10 @@ class Overview:
         member = next((one for one in self._node.all_members() if one.node == view.node), None)
         if member is None or policy.stage(view.node) >= DecommissionStage.REFUSED:
             return ["decommissioned"]
-        found = ["dead"] if view.dead else [] if view.live else ["silent"]
+        # The tile of the ranges judges by the same nodes, so that the two never contradict each other.
+        found = ["dead"] if view.dead else [] if view.node in self._node.health.present() else ["silent"]
+        if self._node.health.is_slow(view.node):
+            found.append("slow")
         if report is not None and report.why_not_serving:
             found.append("not serving")
         if view.leaving:

@@ -54,7 +54,8 @@ The core maintains these invariants. `validate` asserts the ones that can be che
 
 1. A Ready's messages depend only on state that this or an earlier Ready persists, and are sent once that state is
    durable (P1). A leader whose term and vote are already durable may send earlier (B5, dissertation §10.2.1). Since
-   only one Ready is outstanding, a leader whose disk hangs stops sending, and is replaced.
+   only one Ready is outstanding, a leader whose disk hangs stops sending, and is replaced. It can still transfer its
+   leadership (`take_transfer_messages`, A1).
 2. Each committed entry is given to the driver once, in order, and not before the Ready that makes it durable.
 3. A message from another term is handled only according to the "rules for all servers" (Raft paper, figure 2).
 4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before
@@ -409,23 +410,25 @@ class Raft:
         """Return how long this replica has not heard from a leader, or 0 if it is quiesced."""
         return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
 
-    def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int) -> None:
+    def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int, patience_us: int = 0) -> None:
         """Postpone the election or step-down that `replica`'s silence would cause, if its node is busy rather than
         down.
 
         `reachable_us` is how long that node has been reachable. It counts as busy if that is longer than the silence,
-        up to a limit of about `busy_us_max`. This only ever delays an election, so safety does not depend on it.
+        up to a limit of about `busy_us_max`, or `patience_us` if that is longer. This only ever delays an election, so
+        safety does not depend on it.
         """
         self._advance_now(now_us)
         now_us = self._now_us
         options = self.options
+        patience_us = max(patience_us, options.busy_us_max)
         peer = self._progress.get(replica) if self.role is Role.LEADER else None
         if peer is not None:
-            if now_us - peer.heard_us < min(reachable_us, options.busy_us_max):
+            if now_us - peer.heard_us < min(reachable_us, patience_us):
                 peer.active_us = now_us
         elif replica == self.leader:
             spread_us = self._election_timeout_us - options.election_min_us  # stagger the followers
-            if now_us - self._heard_us < min(reachable_us, options.busy_us_max + spread_us):
+            if now_us - self._heard_us < min(reachable_us, patience_us + spread_us):
                 self._election_us = max(self._election_us, now_us + options.heartbeat_us)
 
     def _advance_now(self, now_us: int) -> None:
@@ -906,6 +909,38 @@ class Raft:
         self._transfer_us = self._now_us + self.options.election_max_us
         self._sends_due = True
         self._maybe_hand_over(peer)
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether this leader has begun to transfer its leadership."""
+        return self._transfer_to != NO_REPLICA
+
+    def may_succeed(self, replica: ReplicaId) -> bool:
+        """Return whether a peer had about all committed entries when it last answered, however long ago that was.
+
+        Unlike `has_caught_up`, this also works for a leader that has not been able to send for a while.
+        """
+        peer = self._progress.get(replica)
+        return (
+            peer is not None
+            and peer.state is State.REPLICATE
+            and self.commit - peer.match <= CAUGHT_UP_ENTRIES
+        )
+
+    def take_transfer_messages(self) -> list[Message]:
+        """Return the messages that advance a transfer, for a driver that cannot take the next Ready yet (A1).
+
+        They need no sync, because a leader's term and vote are durable (B5). They include no new heartbeats, so the
+        followers still elect another leader if the transfer fails.
+        """
+        peer = self._progress.get(self._transfer_to)
+        if peer is None:
+            return []
+        self._sync_log()
+        self._emit_appends(peer)
+        messages = self._messages
+        self._messages = []
+        return messages
 
     def _maybe_hand_over(self, peer: Progress) -> None:
         if peer.match == self.last_index and not self._lease_lost:

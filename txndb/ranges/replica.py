@@ -5,7 +5,7 @@ Raft's `Ready` and an outbox (`ranges.outputs`), which the store carries out aft
 when Raft becomes the leader (L1), and stops it before any entry of another term is applied (L4).
 
 Invariants:
-1. `leaseholder` is not None exactly while Raft leads in its term.
+1. `leaseholder` is not None only while Raft leads in its term. Its end does not wait for the disk (A1).
 2. Entries are applied in order, each once, after they are durable here (rule P1).
 3. An uninitialised replica (`state` is None) applies nothing: a snapshot comes first (rule P5).
 
@@ -106,10 +106,13 @@ class NodeResources:
         "for_entries",
         "for_proposals",
         "full_peers",
+        "hanging",
+        "leases_lost",
         "may_have_lost_commits",
         "pacer",
         "pages",
         "staging_room",
+        "unfit",
     )
 
     def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
@@ -130,6 +133,20 @@ class NodeResources:
         self.contention: ContentionLog | None = None
         self.absent: set[NodeId] = set()
         """The nodes that are unreachable. A range may quiesce without waiting for its replicas on them to catch up."""
+        self.hanging: set[NodeId] = set()
+        """The nodes whose disks hang, which may include this one (A1). A range may quiesce without them too."""
+        self.unfit: set[NodeId] = set()
+        """The nodes that should not lead, which may include this one (`txndb.cluster.placement.fitness`)."""
+        self.leases_lost = 0
+        """How many leases have ended on this node other than by a transfer."""
+
+    def note_fitness(self, node: NodeId, *, is_hanging: bool, is_unfit: bool) -> None:
+        """Record whether a node's disk hangs, and whether it should not lead."""
+        for nodes, is_member in ((self.hanging, is_hanging), (self.unfit, is_unfit)):
+            if is_member:
+                nodes.add(node)
+            else:
+                nodes.discard(node)
 
 
 class Replica:
@@ -155,7 +172,6 @@ class Replica:
         """The only attempts that recovery may abort while the range is withheld."""
         self.leaseholder: Leaseholder | None = None
         self.handover: Handover | None = None
-        self.leader = ReplicaId(0)
         self.idle_ticks = 0
         """The number of ticks since the last request."""
         self.out: Outbox = []
@@ -170,6 +186,11 @@ class Replica:
         self._compile = compile_program
         if state is not None:
             self._pace_applies(state)
+
+    @property
+    def leader(self) -> ReplicaId:
+        """The replica that leads the range as far as is known here, or 0."""
+        return self.raft.leader
 
     # -- the `Leadership` protocol -------------- ----------------------------------------------------------
 
@@ -247,7 +268,7 @@ class Replica:
                 return answer
             self.wake()  # the sender did not find the leader, which may be gone
             descriptor = self.state.descriptor if self.state is not None else None
-            return api.NotLeaseholder(self.range_id, self.leader, descriptor=descriptor)
+            return api.NotLeaseholder(self.range_id, self.leader_hint(), descriptor=descriptor)
         if isinstance(request, api.TransferLease):
             return self._on_transfer(leaseholder, request)
         if isinstance(request, api.AddReplica):
@@ -282,8 +303,24 @@ class Replica:
             self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
         self.raft.step(message, self._clock.source.monotonic_us())
         self.out.append(RAFT_READY)
-        if self.leaseholder is not None:
+        if self.leaseholder is not None and not self._stop_if_deposed(self.leaseholder):
             self.leaseholder.on_lease()
+
+    def _stop_if_deposed(self, leaseholder: Leaseholder) -> bool:
+        """Stop the leaseholder if Raft no longer leads in its term, and return whether it did.
+
+        This does not wait for the Ready that reports the change, which a stalled disk would hold back for good (A1).
+        """
+        if self.raft.role is Role.LEADER and self.raft.term == leaseholder.term:
+            return False
+        self._stop(leaseholder)
+        return True
+
+    def _stop(self, leaseholder: Leaseholder) -> None:
+        self.leaseholder = None
+        if not leaseholder.frozen:  # A frozen leaseholder has transferred its lease.
+            self._room.leases_lost += 1
+        leaseholder.stop()
 
     def wake(self) -> None:
         """Unquiesce the group, because a request needs its leader or the leader's node is thought dead (L3)."""
@@ -304,8 +341,8 @@ class Replica:
             )
             if is_recent and not self.raft.is_quorum_within(NEAR_US):
                 return
-            absent = [member for member in self.raft.config.members if node_of(member) in self._room.absent]
-            if self.raft.quiesce(absent):
+            away = self._room.absent | self._room.hanging
+            if self.raft.quiesce([member for member in self.raft.config.members if node_of(member) in away]):
                 self.out.append(RAFT_READY)
 
     def tick(self, now_us: int) -> None:
@@ -313,10 +350,25 @@ class Replica:
         self.idle_ticks += 1
         if self.idle_ticks >= QUIESCE_TICKS and not self.raft.quiesced:
             self._maybe_quiesce()
-        if self.raft.deadline_us <= now_us:
+        if self.raft.deadline_us <= now_us and not self._lets_others_campaign(now_us):
             self.raft.tick(now_us)
+            if self.leaseholder is not None:
+                self._stop_if_deposed(self.leaseholder)
             if self.raft.has_ready():
                 self.out.append(RAFT_READY)
+
+    def _lets_others_campaign(self, now_us: int) -> bool:
+        """Return whether to put off an election, because this node is unfit and a fit voter may still win one (A1).
+
+        A voter that cannot win for lack of entries makes this replica campaign at once, by its pre-vote.
+        """
+        raft = self.raft
+        room = self._room
+        if not room.unfit or raft.role is Role.LEADER or node_of(self.replica_id) not in room.unfit:
+            return False
+        others = {node_of(voter) for voter in raft.config.voters if voter != raft.leader}
+        has_fit_voter = bool(others - room.unfit - room.absent)
+        return has_fit_voter and now_us < raft.deadline_us + 2 * raft.options.election_max_us
 
     def on_time(self) -> None:
         """Handle a timer that `WakeIn` asked for."""
@@ -334,13 +386,11 @@ class Replica:
 
         Call this before applying the entries of the same `Ready`.
         """
-        self.leader = soft.leader
         leaseholder = self.leaseholder
-        leads = soft.role is Role.LEADER
+        # The replica may have lost its leadership, or its state, while this was made durable.
+        leads = soft.role is self.raft.role is Role.LEADER and soft.term == self.raft.term
         if leaseholder is not None and (not leads or leaseholder.term != soft.term):
-            self.leaseholder = None
-            leaseholder.stop()
-        # The replica may have lost its state, and its leadership with it, while this was made durable.
+            self._stop(leaseholder)
         if leads and self.leaseholder is None and self.state is not None:
             self.leaseholder = Leaseholder(
                 leadership=self,

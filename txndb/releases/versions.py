@@ -158,7 +158,5 @@ class Since:
     COLLATED_REFERENCES: Final = 14
     """A foreign key may use a unique index that gives a column another collation."""
 
-    DISK_STALLS: Final = 15
-    """Nodes tell each other when their disks have stalled (rule A1)."""
     FALLING_CLOCK_BOUND: Final = 15
     """Members lower the clock error bound, and number its changes (rule A4)."""

@@ -39,6 +39,7 @@ BY_SUBJECT: Final = {
         "txndb_admission_waits_total": "Waits for the processor.",
         "txndb_admission_wait_seconds_total": "Time spent waiting for the processor.",
         "txndb_admission_refused_total": "Statements rejected with 53000.",
+        "txndb_event_loop_lag_seconds": "How late the node's timers fired in the last half second, on average.",
     },
     "Memory": {
         "txndb_memory_working_bytes": "The part of --memory that is for statements and transactions.",
@@ -78,6 +79,7 @@ BY_SUBJECT: Final = {
     "Disk and network": {
         "txndb_disk_free_bytes": "Free disk space, less the space reserved for RocksDB's compactions.",
         "txndb_disk_has_room": "0 while the node accepts no new data for lack of disk space.",
+        "txndb_disk_wait_seconds": "The age of the oldest unfinished write or sync. At 1.5 the disk has stalled.",
         "txndb_write_stalled": "1 while writes are held back until RocksDB has caught up.",
         "txndb_write_stall_seconds_total": "Time for which writes were held back.",
         "txndb_peers_connected": "Nodes that this one is connected to.",

@@ -2,7 +2,8 @@
 
 One fault begins in a cluster at rest, and leaves every range a connected majority. Every node that can reach that
 majority must then read all of a table of `RANGES` idle ranges and write a row, within `SERVE_US`. It must do so again
-after `LASTS_S`, when connections have timed out and the failure detector has given its verdict.
+after `LASTS_S`, when connections have timed out and the failure detector has given its verdict. By then
+a node whose disk has stalled, or that hardly gets the processor, must say so. No node may claim that a quorum is lost.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.cluster.node import Node
 from txndb.errors import SnapshotTooOldError, TxndbError
 from txndb.raft import quorum
 from txndb.ranges.descriptor import node_of
@@ -30,7 +32,21 @@ SHARE: Final = 0.25
 RANGES: Final = 12
 IDLE_S: Final = 3.0
 LASTS_S: Final = 5.0
-KINDS: Final = ("link", "link_one_way", "deaf", "mute", "frozen")
+LINK_KINDS: Final = ("link", "link_one_way")
+"""The faults that take out no node."""
+KINDS: Final = (
+    *LINK_KINDS,
+    *("deaf", "mute", "frozen", "half_open", "starved", "slow_disk", "stalled_disk", "stalled_unawares"),
+)
+SLOW_SERVE_US: Final = 15_000_000
+"""The limit while a node has not noticed its fault. A starved node needs seconds to notice, and to transfer its leases.
+One that is unaware of its stalled disk never does, so each range that it leads costs an election.
+"""
+STARVED_SHARE: Final = 0.02
+CALLBACK_US: Final = (50, 400)
+"""The range of the processor time that one callback of a starved node costs."""
+DISK_SLOWDOWN: Final = 100
+FORGET_EVERY_S: Final = 2.0
 _SET_UP_US: Final = 60_000_000
 _ERRORS: Final = (TxndbError, ConnectionLostError)
 
@@ -55,10 +71,16 @@ class LastingFault:
         """Create the table, inject the fault, and check all nodes twice. The fault is never repaired."""
         await self._create_table()
         await asyncio.sleep(IDLE_S)
-        fault, serving = self._inject()
-        await asyncio.gather(*(self._check(host, fault) for host in serving))
+        victim = self._scene.busiest()
+        kind = self._scene.rng.choice(KINDS if self._can_spare(victim) else LINK_KINDS)
+        fault, serving = self._inject(kind, victim)
+        limit_us = SLOW_SERVE_US if kind in ("starved", "stalled_unawares") else SERVE_US
+        await asyncio.gather(*(self._check(host, fault, limit_us) for host in serving))
         await asyncio.sleep(LASTS_S)
-        await asyncio.gather(*(self._check(host, fault) for host in serving))
+        limit_us = SLOW_SERVE_US if kind == "stalled_unawares" else SERVE_US
+        await asyncio.gather(*(self._check(host, fault, limit_us) for host in serving))
+        if kind in ("starved", "slow_disk", "stalled_disk"):
+            self._check_diagnosis(self._nodes[victim], kind)
 
     async def _create_table(self) -> None:
         connection = SimConnection(next(iter(self._nodes)), _SET_UP_US)
@@ -69,32 +91,62 @@ class LastingFault:
         await connection.execute(f"ALTER TABLE lasting SPLIT AT VALUES {keys}")
         connection.close()
 
-    def _inject(self) -> tuple[str, list[SimHost]]:
-        """Start a fault at the node that leads the most ranges. Return its description, and who must serve."""
+    def _inject(self, kind: str, victim: SimHost) -> tuple[str, list[SimHost]]:
+        """Start a fault at a node. Return its description, and who must serve."""
         scene = self._scene
         network = scene.network
-        victim = scene.busiest()
         others = [host for host in self._nodes if host is not victim]
-        kind = scene.rng.choice(KINDS if self._can_spare(victim) else KINDS[:2])
         network.options = msgspec.structs.replace(network.options, datagram=scene.rng.random() < 0.5)
         scene.trace.counts[f"lasting_{kind}"] += 1
-        if kind in KINDS[:2]:
+        if kind in LINK_KINDS:
             links = both(victim.machine, scene.rng.choice(others).machine)
             links = links if kind == "link" else [scene.rng.choice(links)]
             network.block(links)
             fault = f"the links {links} are cut"
             others.append(victim)
         else:
-            fault = f"n{victim.machine} is {kind}"
-            if kind == "frozen":
-                assert victim.incarnation is not None
-                victim.incarnation.pause()
-            elif kind == "deaf":
-                network.block((host.machine, victim.machine) for host in others)
-            else:
-                network.block((victim.machine, host.machine) for host in others)
+            fault = f"n{victim.machine} has the fault {kind}"
+            self._harm(kind, victim, others)
         scene.note(f"from now on, {fault}")
         return fault, others
+
+    def _harm(self, kind: str, victim: SimHost, others: list[SimHost]) -> None:
+        scene = self._scene
+        assert victim.incarnation is not None and victim.env is not None
+        match kind:
+            case "frozen":
+                victim.incarnation.pause()
+            case "deaf":
+                scene.network.block((host.machine, victim.machine) for host in others)
+            case "mute":
+                scene.network.block((victim.machine, host.machine) for host in others)
+            case "half_open":
+                self._forget_connections(victim)
+            case "starved":
+                victim.incarnation.starve(STARVED_SHARE, scene.rng.randrange(*CALLBACK_US))
+            case "slow_disk":
+                for worker in victim.env.workers:
+                    worker.slowdown = DISK_SLOWDOWN
+            case "stalled_disk" | "stalled_unawares":
+                for worker in victim.env.workers:
+                    worker.hang()
+        if kind == "stalled_unawares":
+            imitate_older_release(self._nodes[victim])
+
+    def _forget_connections(self, victim: SimHost) -> None:
+        network = self._scene.network
+        network.forget_connections(victim.machine, self._scene.rng)
+        network.later(round(FORGET_EVERY_S * 1e6), self._forget_connections, victim)
+
+    def _check_diagnosis(self, victim: Node, kind: str) -> None:
+        """Check that a node knows of its own fault, and that no node blames a quorum (rules A1 and A3)."""
+        if kind == "stalled_disk" and "disk has stalled" not in victim.health.why_not_serving():
+            self._complain(f"lasting fault: node {victim.node} does not report its stalled disk")
+        if kind == "starved" and victim.node not in victim.store.resources.unfit:
+            self._complain(f"lasting fault: node {victim.node} has not noticed that it is slow")
+        for node in self._nodes.values():
+            if "quorum" in node.health.troubles or "no quorum" in node.health.why_not_serving():
+                self._complain(f"lasting fault: node {node.node} blames a quorum for the fault {kind}")
 
     def _can_spare(self, victim: SimHost) -> bool:
         """Return whether every range has a quorum without this machine."""
@@ -105,15 +157,15 @@ class LastingFault:
             for descriptor in node.store.descriptors()
         )
 
-    async def _check(self, host: SimHost, fault: str) -> None:
+    async def _check(self, host: SimHost, fault: str, limit_us: int) -> None:
         loop = self._scene.loop
         began_us = loop.now_us
-        connection = SimConnection(host, SERVE_US)
+        connection = SimConnection(host, limit_us)
         problem = ""
         try:
             await connection.open()
             rows = None
-            while rows is None and loop.now_us - began_us <= SERVE_US:
+            while rows is None and loop.now_us - began_us <= limit_us:
                 with suppress(SnapshotTooOldError):  # Some runs keep old versions for less than `SERVE_US`.
                     rows = (await connection.execute("SELECT count(*) FROM lasting")).rows
             if rows is not None and rows != [(RANGES,)]:
@@ -125,8 +177,19 @@ class LastingFault:
             connection.close()
         took_us = loop.now_us - began_us
         self._scene.note(f"n{host.machine} took {took_us / 1e6:.2f} s")
-        if problem or took_us > SERVE_US:
+        if problem or took_us > limit_us:
             self._complain(
-                f"lasting fault: n{host.machine} does not serve within {SERVE_US / 1e6:g} s while {fault}: "
+                f"lasting fault: n{host.machine} does not serve within {limit_us / 1e6:g} s while {fault}: "
                 f"{problem or f'it took {took_us / 1e6:.1f} s'}"
             )
+
+
+def imitate_older_release(node: Node) -> None:
+    """Make a node behave as releases before cluster version 15 do when their disk stalls.
+
+    It does not notice the stall, and its leaseholders hold their requests even after a new leader is elected. Only rule
+    A2 then frees the other nodes.
+    """
+    vars(node.store.disk)["on_tick"] = lambda: None
+    for slot in node.store.slots.values():
+        vars(slot.replica)["_stop_if_deposed"] = lambda leaseholder: False

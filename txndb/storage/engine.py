@@ -95,14 +95,16 @@ class Engine(Reader, Protocol):
         """Write a consistent copy of the store into a new directory `path`."""
 
     def flush_memtables(self) -> None:
-        """Write the memtables to disk, and block until that is done.
+        """Sync, and start to write the memtables to disk with no write in between (rule P3). Call it in a worker.
 
-        Call it only right after a successful `sync()`, with no write in between, so that it never flushes unsynced
-        writes (rule P3).
+        Writes that keep arriving meanwhile may have to wait for a sync.
         """
 
     def needs_flush(self) -> bool:
-        """Whether the owner should `sync()` and `flush_memtables()`, for example because the write buffer is full."""
+        """Whether the owner should call `flush_memtables()`, for example because the write buffer is full."""
+
+    def needs_sync(self) -> bool:
+        """Whether the owner should call `sync()`, because background work waits for a step that blocks."""
 
     def is_behind(self) -> bool:
         """Return whether compaction is so far behind that the caller should delay new writes. `write` itself never

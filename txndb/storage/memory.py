@@ -77,6 +77,9 @@ class MemoryEngine:
     def needs_flush(self) -> bool:
         return False
 
+    def needs_sync(self) -> bool:
+        return False
+
     def is_behind(self) -> bool:
         return False
 

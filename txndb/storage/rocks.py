@@ -6,9 +6,13 @@ write or sync raises `StoreError` and makes the engine unusable, so the process 
 
 After a crash, the engine must hold a prefix of the batches written (P3). RocksDB guarantees that only within one log
 file, and starts a new file whenever it switches memtables. All earlier writes must therefore be synced before a
-switch. Only `flush_memtables` switches, under a lock that blocks writes between the sync and the switch. To keep
-RocksDB from switching by itself, its write buffer is four times the size at which `needs_flush` becomes true. If the
-caller flushes too late, or one batch fills the buffer, that write syncs and switches before RocksDB would.
+switch. Only `flush_memtables` switches, under a lock that keeps out writes, once it finds all of them synced. To keep
+RocksDB from switching by itself, its write buffer is four times the size at which `needs_flush` becomes true, and
+`is_behind` becomes true at twice that size. If the caller ignores both, or one batch fills the buffer, that write syncs
+and switches before RocksDB would.
+
+Changing one of RocksDB's options syncs three small files, and rocksdict holds the GIL meanwhile. Changes therefore wait
+for the next `sync()`, and are made only when that has just shown that the disk works.
 
 Scans work around three problems in rocksdict. First, the iterators of a `Snapshot` ignore the snapshot, so the
 engine relies on each iterator seeing the data as of its creation. Second, an iterator's read options must live as
@@ -60,7 +64,10 @@ from txndb.storage.rocks_threads import THREAD_POOLS
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
 WRITE_BUFFER_BYTES: Final = 4 * FLUSH_BYTES
+BEHIND_BYTES: Final = 2 * FLUSH_BYTES
 FORCED_FLUSH_BYTES: Final = 5 * FLUSH_BYTES // 2
+UNLOCKED_SYNCS_MAX: Final = 4
+"""How often `flush_memtables` syncs in the hope that no write comes in, before it blocks writes for one more sync."""
 OP_OVERHEAD_BYTES: Final = 48
 """The approximate overhead of a memtable entry (skip list node and sequence number)."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
@@ -105,7 +112,9 @@ class RocksEngine:
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._db = _open(path, _options(cache_bytes))
-        self._reclaimer = SpaceReclaimer(self._db, monotonic_s)
+        self._new_options: dict[str, str] = {}
+        """The options that the next `sync` changes."""
+        self._reclaimer = SpaceReclaimer(self._db, monotonic_s, self._new_options)
         self._may_be_behind = True
         self._monotonic_s = monotonic_s
         self._bulk_until_s = 0.0
@@ -247,6 +256,15 @@ class RocksEngine:
         self._writes += 1
 
     def sync(self) -> None:
+        self._sync_writes()
+        while self._new_options and not self._closed:
+            with suppress(Exception):  # No data depends on it, and a broken disk fails the next write.
+                self._db.set_options(dict([self._new_options.popitem()]))
+
+    def needs_sync(self) -> bool:
+        return bool(self._new_options)
+
+    def _sync_writes(self) -> None:
         if self._failed:
             raise StoreError(self._failed)
         writes = self._writes
@@ -260,9 +278,13 @@ class RocksEngine:
         self._synced_writes = max(self._synced_writes, writes)
 
     def flush_memtables(self) -> None:
-        """Switch the memtable; RocksDB writes it out in the background. Writes are blocked during a final sync, so
-        call `sync()` just before to keep that short.
-        """
+        """Sync, and switch the memtable. RocksDB writes it out in the background."""
+        for _ in range(UNLOCKED_SYNCS_MAX):
+            self._sync_writes()
+            with self._lock:
+                if self._writes == self._synced_writes:
+                    self._switch_memtable()
+                    return
         with self._lock:
             self._switch_memtable()
 
@@ -270,7 +292,7 @@ class RocksEngine:
         """Sync the write-ahead log, and then start a new memtable. The caller holds the lock, so no write comes in
         between (P3).
         """
-        self.sync()
+        self._sync_writes()
         try:
             self._db.flush(False)
         except Exception as error:  # the binding raises plain Exception
@@ -297,8 +319,7 @@ class RocksEngine:
     def _compact_at(self, files: int) -> None:
         if files != self._level0_files and not self._closed:
             self._level0_files = files
-            with suppress(Exception):  # no data depends on it, and a broken disk fails the next write
-                self._db.set_options({"level0_file_num_compaction_trigger": str(files)})
+            self._new_options["level0_file_num_compaction_trigger"] = str(files)
 
     def is_behind(self) -> bool:
         """Return whether RocksDB's backlog is too large, and start any compactions that have become due.
@@ -311,6 +332,8 @@ class RocksEngine:
         if self._closed:
             return False
         self._reclaimer.advance()
+        if self._unflushed_bytes >= BEHIND_BYTES:
+            return True
         if not self._may_be_behind:
             return False
         backlog = {name: int(self._db.property_value(name) or 0) for name in BACKLOG_MAX}

@@ -13,7 +13,6 @@ The estimate is in memory. After a restart, it starts from the number of deletio
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from rocksdict import Rdict
@@ -43,8 +42,10 @@ _WORK: Final = (
 class SpaceReclaimer:
     """Estimates the deleted bytes in one RocksDB database, and runs the passes."""
 
-    def __init__(self, db: Rdict, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, db: Rdict, monotonic_s: Callable[[], float], new_options: dict[str, str]) -> None:
+        """The reclaimer puts the options that it wants changed into `new_options`, from which the engine takes them."""
         self._db = db
+        self._new_options = new_options
         self._monotonic_s = monotonic_s
         files = db.live_files()
         mean_entry_bytes = self.file_bytes() // max(1, sum(file["num_entries"] for file in files))
@@ -98,6 +99,8 @@ class SpaceReclaimer:
         """Continue the current pass, if there is one. Call it several times a second."""
         if self._flushed_s is None or (age_s := self._monotonic_s() - self._flushed_s) < FILE_AGE_S_MIN:
             return
+        if self._new_options:
+            return  # RocksDB has not been told of the last step yet.
         if not self.is_compacting:
             self._set_ttl(1)
         elif not any(map(self._db.property_int_value, _WORK)):
@@ -110,5 +113,4 @@ class SpaceReclaimer:
 
     def _set_ttl(self, ttl_s: int) -> None:
         self._ttl_s = ttl_s
-        with suppress(Exception):  # No data depends on it, and a broken disk fails the next write.
-            self._db.set_options({"ttl": str(ttl_s)})
+        self._new_options["ttl"] = str(ttl_s)

@@ -270,6 +270,9 @@ class VersionedEngine:
     def needs_flush(self) -> bool:
         return self.physical.needs_flush()
 
+    def needs_sync(self) -> bool:
+        return self.physical.needs_sync()
+
     def is_behind(self) -> bool:
         return self.physical.is_behind()
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Container, Sequence
 from typing import NoReturn, Protocol
 
 import msgspec
@@ -64,11 +64,16 @@ class Route:
         self.leader = leader
         self.misses = 0
 
-    def rotate(self) -> None:
-        """Switch to the next replica, because the current one did not answer or did not know the leader."""
+    def rotate(self, slow_nodes: Container[NodeId] = ()) -> None:
+        """Switch to the next replica, because the current one did not answer or did not know the leader.
+
+        The first tries leave out `slow_nodes`. If one of those leads, the other replicas will name it.
+        """
         replicas = self.descriptor.config.electorate
-        position = replicas.index(self.leader) if self.leader in replicas else -1
-        self.leader = replicas[(position + 1) % len(replicas)]
+        first = replicas.index(self.leader) + 1 if self.leader in replicas else 0
+        in_turn = [*replicas[first:], *replicas[:first]]
+        quick = [replica for replica in in_turn if node_of(replica) not in slow_nodes]
+        self.leader = quick[0] if quick and self.misses < ASK_AFTER_MISSES else in_turn[0]
 
 
 class RangeCache:
@@ -80,6 +85,15 @@ class RangeCache:
         """The end keys of `_routes`, ascending."""
         self._by_id: dict[RangeId, RangeDescriptor] = {}
         self.change_count = 0
+        self.slow_nodes: set[NodeId] = set()
+        """The nodes that should not be asked who leads a range, because each answer takes long (rule A3)."""
+
+    def avoid(self, node: NodeId) -> None:
+        """Route no more requests to a slow node, which gives up its leases, unless another replica names it."""
+        self.slow_nodes.add(node)
+        for route in self._routes:
+            if node_of(route.leader) == node:
+                route.rotate(self.slow_nodes)
 
     def find(self, key: bytes) -> Route | None:
         """Return the cached route to the range that contains `key`, or None."""
@@ -367,7 +381,7 @@ class Sender:
             await self._back_off(route, deadline_us)
         else:
             route.misses = 1
-            route.rotate()
+            route.rotate(self.cache.slow_nodes)
 
     async def _back_off(self, route: Route, deadline_us: int, *, rotate: bool = True) -> None:
         """Sleep before retrying a request, twice as long after each failure. Raise `UnavailableError` at the deadline.
@@ -376,7 +390,7 @@ class Sender:
         """
         route.misses += 1
         if rotate:
-            route.rotate()
+            route.rotate(self.cache.slow_nodes)
         if route.misses >= ASK_AFTER_MISSES:
             self._ask_members()
         delay_us = min(RETRY_MIN_US << min(route.misses, 10), RETRY_MAX_US)

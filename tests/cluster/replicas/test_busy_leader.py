@@ -23,6 +23,7 @@ def test_pause_beyond_the_election_timeout_causes_no_election_and_writes_resume_
         world.wait(1.3)
         world.resume(1)
         world.finish(insert)
+        world.wait(1)  # With one pause right after another, the node would be slow, and transfer its leases.
     assert terms(world) == before
     world.hosts[0].kill()
     world.run(session.execute("INSERT INTO t VALUES (10)"), bound_s=5)

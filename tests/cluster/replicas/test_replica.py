@@ -171,8 +171,7 @@ def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None
 def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
     """A leader that has just seen a higher Raft term must not propose a new replica.
 
-    Until that term is flushed to the Raft log, the replica still appears to be a serving leaseholder. The test runs the
-    background task that adds replicas in that interval.
+    The test runs the background task that adds replicas before that term is flushed to the Raft log.
     """
     world = StoreWorld(alone())
     replica = leader(world)
@@ -181,10 +180,10 @@ def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
     world.turn()
     world.step(1, Heartbeat(ME, FIRST, replica.raft.term + 1, 0, 0, 0))
     world.turn()
-    assert replica.leaseholder is not None and replica.leaseholder.serving
+    assert replica.leaseholder is None
     split_queue.turn()
     world.settle()
-    assert replica.leaseholder is None and replica.raft.config.voters == (ME,)
+    assert replica.raft.config.voters == (ME,)
 
 
 # -- garbage ---------------------------------------------------------------------------------------------------

@@ -300,8 +300,9 @@ def test_P1_storage_engine_failure_while_applying_entries_stops_the_node(
     world.settle()
     world.engine.grown = True
     compaction = world.loop.create_task(world.store.compactor.compact())
-    world.turn()
-    world.engine_calls.finish()
+    for _ in ("sync", "memtable flush"):
+        world.until_waiting(world.engine_calls)
+        world.engine_calls.finish()
     # The heartbeat commits the entry, which is then applied without a flush.
     world.step(1, Heartbeat(ME, FIRST, TERM, last + 1, 0, 0))
 
@@ -422,8 +423,8 @@ def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_storage_eng
     assert "sync" in world.story and log.first_index() == 311
 
 
-def test_P3_memtable_flush_directly_follows_a_write_ahead_log_sync() -> None:
-    """RocksDB recovers from its write-ahead log, so a memtable may be flushed only when all its writes are durable."""
+def test_P3_memtable_flush_runs_in_the_worker_while_no_entries_are_applied() -> None:
+    """A write during the flush's last sync would have to wait for the disk on the event loop."""
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 3)
     world.settle()
@@ -432,13 +433,14 @@ def test_P3_memtable_flush_directly_follows_a_write_ahead_log_sync() -> None:
     world.until_waiting(world.engine_calls)
     world.append(1, *[filler()] * 3)
     world.until_waiting(world.log_calls)
+    world.engine_calls.finish()
+    world.until_waiting(world.engine_calls)
     world.story.clear()
-    world.log_calls.finish()
-    world.engine_calls.finish()  # The entries apply between this sync and the memtable flush.
+    world.log_calls.finish()  # The entries could be applied now.
+    world.turn()
+    assert world.story == []
     world.settle()
-    story = [step for step in world.story if not step.startswith("send")]
-    flushed = story.index("flush memtables")
-    assert "write" in story[:flushed] and story[flushed - 1] == "sync"
+    assert world.story[0] == "flush memtables" and "write" in world.story
     assert not world.engine.grown
 
 

@@ -24,6 +24,7 @@ from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.replicas.consistency import running_checksums
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire import leader_checks
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
 from txndb.errors import TxndbError, UnavailableError
 from txndb.primitives.ids import AttemptId, NodeId
@@ -60,6 +61,7 @@ class BackgroundTasks:
         self._flush_count = 0
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
+        self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
         self._asked_us = 0
         """When gateways were last asked which of the transactions that hold locks here are still running."""
 
@@ -70,6 +72,7 @@ class BackgroundTasks:
         self._run_periodically("split queue", SPLIT_QUEUE_EVERY_S, self.split_queue.turn)
         self._run_periodically("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
         self._run_periodically("gc", self._node.options.gc_every_us / 1e6, self._collect)
+        self._run_periodically("leader checks", leader_checks.CHECK_EVERY_S, self._leader_checks.on_time)
         self._run_periodically("disk", DISK_S, self._start_disk_check)
 
     def stop(self) -> None:
@@ -93,6 +96,8 @@ class BackgroundTasks:
 
     def _tick(self) -> None:
         store = self._node.store
+        self._node.loop_watch.on_tick()
+        store.disk.on_tick()
         store.capacity.check_engine(TICK_S, store.leaders)
         store.flush_loop.tick()
         self._node.routes.on_tick()
@@ -100,7 +105,7 @@ class BackgroundTasks:
         if store.flush_loop.flush_count == self._flush_count:  # under load, each flush attests the one before
             store.flush_loop.attest_when_idle()
         self._flush_count = store.flush_loop.flush_count
-        if not store.compactor.running_count and store.engine.needs_flush():
+        if not store.compactor.running_count and (store.engine.needs_flush() or store.engine.needs_sync()):
             self._compact()  # before the engine would sync all of it by itself, on the event loop
         if not store.engine.is_migrated:
             self._migrate_engine()
@@ -274,10 +279,12 @@ class BackgroundTasks:
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
 
     def _compact(self) -> None:
-        self._node.spawn(self._node.store.compactor.compact(), "compact")
+        if not self._node.store.disk.is_hanging:  # Otherwise the tasks would pile up.
+            self._node.spawn(self._node.store.compactor.compact(), "compact")
 
     def _start_disk_check(self) -> None:
-        self._node.spawn(self._node.store.capacity.check_disk(), "disk")
+        if not self._node.store.disk.is_hanging:
+            self._node.spawn(self._node.store.capacity.check_disk(), "disk")
 
     # -- draining ------------------------------------------------------------------------------------------
 
@@ -310,7 +317,8 @@ class BackgroundTasks:
             targets = [node for node in nodes if node in live and node in available]
             if targets:
                 started_count += 1
-                self._transfer(replica, targets)
+                unfit = self._node.store.resources.unfit
+                self._transfer(replica, [node for node in targets if node not in unfit] or targets)
         return started_count
 
     def _transfer(self, replica: Replica, targets: list[NodeId]) -> None:

@@ -41,6 +41,8 @@ class NodeView(msgspec.Struct):
     leaving: bool = False
     is_eligible: bool = False
     """Whether it may be given replicas and leases."""
+    is_unfit: bool = False
+    """Whether its disk has stalled or it has been slow, now or recently. It then leads only if no other voter can."""
     has_spare_capacity: bool = False
     receiving: bool = False
     replicas: int = 0
@@ -223,14 +225,14 @@ def choose_leader(
 ) -> NodeView | None:
     """Choose the voter that should take over the lease of a range with this load, if any.
 
-    The zone's preferences come first, then the gateway that sends most of the requests, and then balance.
+    Fitness comes first, then the zone's preferences, the gateway that sends most of the requests, and balance.
     """
 
-    def rank(view: NodeView) -> int:
+    def rank(view: NodeView) -> tuple[bool, int]:
         preferred = (
             place for place, demands in enumerate(zone.lease_preferences) if meets(view.locality, demands)
         )
-        return next(preferred, len(zone.lease_preferences))
+        return view.is_unfit, next(preferred, len(zone.lease_preferences))
 
     candidates = sorted(
         (view for view in others if view.is_eligible), key=lambda view: (rank(view), view.leases, view.load)

@@ -1,4 +1,4 @@
-"""Transfers leases: away from a node that drains or leaves, to where a zone prefers them, to their clients,
+"""Transfers leases: away from a node that drains, leaves or is unfit, to where a zone prefers them, to their clients,
 and for balance.
 """
 

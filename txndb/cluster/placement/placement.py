@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from txndb.cluster.placement.decommission import Decommissioner
+from txndb.cluster.placement.fitness import Fitness
 from txndb.cluster.placement.inventory import (
     SUBJECT,
     Inventory,
@@ -42,6 +43,7 @@ class Placement:
         self._on_policy = on_policy
         self.keeper = PolicyKeeper(node, self._broadcast_policy)
         self.store_pool = StorePool(node, self.keeper)
+        self._fitness = Fitness(node)
         self.replicate_queue = ReplicateQueue(node, self.store_pool)
         self.load_splitter = LoadSplitter(node)
         self.merger = MergeQueue(node, self.replicate_queue, self.store_pool)
@@ -79,6 +81,7 @@ class Placement:
 
     def on_tick(self) -> None:
         """Advance replica changes, and send reports and look for new changes when due. Called many times a second."""
+        self._survey_due |= self._fitness.on_tick()
         should_survey = (self.replicate_queue.advance() or self._survey_due) and self._is_enabled()
         if should_survey:
             self._survey_due = False

@@ -3,7 +3,8 @@
 A node sends its report to all members when it has changed, and as a probe or an answer of the failure detector, which
 repairs a lost one. The probes, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when
 it has been silent for `node_dead_after` here and at a majority of the members' machines (G10). Silence is counted only
-while this process runs, because a suspended process hears from no node.
+while this process runs, because a suspended process hears from no node. A node that has reported a stalled disk for
+that long is dead too (A1).
 """
 
 from __future__ import annotations
@@ -53,6 +54,8 @@ class StorePool:
 
         That list stays fixed, so that a newly joined node cannot overturn the majority.
         """
+        self.stalled_since_us: dict[NodeId, int] = {}
+        """The other members that report a stalled disk, each with the time of its first such report."""
         self._counts = (False, 0, 0, 0)
         self._congested_rounds = 0
         self._recovered_us = self._last_round_us
@@ -66,6 +69,7 @@ class StorePool:
         if report.stored_bytes or report.free_bytes:
             self._node.store.resources.staging_room[sender] = report.free_bytes
         self.has_changed |= _differs(before, report)
+        self._note_fitness(sender, report)
         self.detector.on_heard(sender, report.suspects)
         if report.is_probe and not self._probes_all:
             self.greet(sender)
@@ -76,6 +80,21 @@ class StorePool:
             node.send(sender, Descriptors(node.store.descriptors()))
             return True
         return before is None or report.available > before.available
+
+    def _note_fitness(self, sender: NodeId, report: Report) -> None:
+        store = self._node.store
+        if sender in store.resources.hanging and not report.is_disk_hanging:
+            store.on_peer_returned(sender)
+        store.resources.note_fitness(sender, is_hanging=report.is_disk_hanging, is_unfit=report.is_unfit)
+        cache = self._node.sender.cache
+        if not report.is_slow:
+            cache.slow_nodes.discard(sender)
+        elif sender not in cache.slow_nodes:
+            cache.avoid(sender)
+        if report.is_disk_stalled:
+            self.stalled_since_us.setdefault(sender, self._node.env.time.monotonic_us())
+        else:
+            self.stalled_since_us.pop(sender, None)
 
     def on_time(self) -> list[NodeId]:
         """Return the members that have just fallen silent. Called about once a second."""
@@ -96,7 +115,7 @@ class StorePool:
             ]
         detector.next_round(others, extra_probes, elapsed_us)
         self._probes_all = len(detector.probed) == len(others)
-        self.has_changed |= bool(detector.suspects)
+        self.has_changed |= bool(detector.suspects or self.stalled_since_us)
         newly_silent = [
             member
             for member in detector.probed
@@ -107,7 +126,7 @@ class StorePool:
             node.store.on_peer_unreachable(member)
         dead = {
             member: self._observers_of(member)
-            for member in detector.suspects
+            for member in (*detector.suspects, *self.stalled_since_us)
             if self.is_dead(member) and node.policy.stage(member) < DecommissionStage.STOPPING
         }
         for member in sorted(dead.keys() - self._dead):
@@ -140,7 +159,9 @@ class StorePool:
         """
         node = self._node
         suspects = self.detector.suspects
-        is_available = node.store.capacity.has_room and node.clock.within_bound() and not self.stopping
+        disk = node.store.disk
+        takes_data = node.store.capacity.has_room and not disk.is_stalled
+        is_available = takes_data and node.clock.within_bound() and not self.stopping
         silent = sorted(
             member
             for member, silent_us in suspects.items()
@@ -153,6 +174,10 @@ class StorePool:
             silent,
             aligning,
             has_spare_capacity=self._last_round_us >= self._recovered_us,
+            is_disk_hanging=disk.is_hanging,
+            is_disk_stalled=disk.is_stalled,
+            is_slow=node.loop_watch.is_slow,
+            is_unfit=node.node in node.store.resources.unfit,
         )
         if node.version_in_use >= Since.DISK_BALANCE:
             capacity = node.store.capacity
@@ -192,11 +217,13 @@ class StorePool:
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:
-        """Return whether a majority of machines has not heard from a member for `node_dead_after`.
-
-        Its replicas are then replaced.
+        """Return whether a majority of machines has not heard from a member for `node_dead_after`, or its disk has
+        been stalled for that long. Its replicas are then replaced.
         """
         node = self._node
+        stalled_us = self.stalled_since_us.get(member)
+        if stalled_us is not None and self.is_live(member):
+            return self._last_round_us - stalled_us >= node.policy.settings.node_dead_after
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
         machines = {peer.node: machine_of_member(peer) for peer in node.all_members()}
@@ -235,13 +262,14 @@ class StorePool:
         view = NodeView(
             node_id,
             locality=tuple(filter(None, member.locality.split(","))),
-            live=self.is_live(node_id),
+            live=self.is_live(node_id) and node_id not in self.stalled_since_us,
             dead=self.is_dead(node_id),
         )
         view.leaving = policy.stage(node_id) is not DecommissionStage.ACTIVE
         if (report := self.reports.get(node_id)) is not None:
             drained = policy.drained.get(node_id) == member.incarnation
             view.is_eligible = view.live and report.available and not (view.leaving or view.dead or drained)
+            view.is_unfit = report.is_unfit
             view.has_spare_capacity = report.has_spare_capacity
             view.receiving = report.receiving
             view.replicas = report.replicas

@@ -6,7 +6,8 @@ a second copy would slow that link further. So the node first asks the peer abou
 the response on the same link, and therefore shows that a response which has not arrived is lost.
 
 A request fails when its peer has answered no request or query for `GIVE_UP_US`, and the caller then looks for another
-leaseholder. One periodic `sweep` checks all requests, so none needs its own timer.
+leaseholder. One periodic `sweep` checks all requests, so none needs its own timer. A request that a peer keeps running
+ends when another node is found to lead its range (`txndb.cluster.wire.leader_checks`).
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from txndb.clock import TimeSource
 from txndb.cluster import compat
 from txndb.cluster.wire.messages import CallQuery, CallStatus, Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
-from txndb.primitives.ids import NodeId, RangeId
+from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
+from txndb.ranges.descriptor import node_of
 from txndb.resources.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
 from txndb.resources.scheduler import Tenant
 
@@ -44,7 +46,7 @@ class FrameSender(Protocol):
 class PendingCall:
     """One request that waits for its answer."""
 
-    __slots__ = ("future", "heard_us", "item", "node", "scanning", "send_count", "sent_us")
+    __slots__ = ("began_us", "future", "heard_us", "item", "node", "scanning", "send_count", "sent_us")
 
     def __init__(
         self, node: NodeId, item: KvRequest, future: asyncio.Future[api.Response], now_us: int
@@ -52,6 +54,7 @@ class PendingCall:
         self.node = node
         self.item = item
         self.future = future
+        self.began_us = now_us
         self.sent_us = now_us
         self.heard_us = now_us
         self.send_count = 1
@@ -194,6 +197,22 @@ class Calls:
         call.sent_us = self._time.monotonic_us()
         call.send_count += 1
         self.send(call.node, call.item)
+
+    def waiting_for(self, age_us: int) -> list[tuple[RangeId, NodeId]]:
+        """Return the range and the callee of the calls that have waited for `age_us`, each pair once."""
+        return list(dict.fromkeys((call.item.range_id, call.node) for call in self._older_than(age_us)))
+
+    def redirect(self, range_id: RangeId, leader: ReplicaId, age_us: int) -> None:
+        """End the calls to a range that have waited `age_us` for another node than that of its `leader`."""
+        for call in self._older_than(age_us):
+            if call.item.range_id == range_id and call.node != node_of(leader):
+                call.future.set_result(api.NotLeaseholder(range_id, leader, unknown=True))
+
+    def _older_than(self, age_us: int) -> list[PendingCall]:
+        began_us = self._time.monotonic_us() - age_us
+        return [
+            call for call in self._pending.values() if call.began_us <= began_us and not call.future.done()
+        ]
 
     def fail_all(self, node: NodeId, reason: str) -> bool:
         """Fail the pending calls to a peer, and return whether there were any."""

@@ -130,7 +130,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     policy_version: int
     """The version of the policy that the sender has synced."""
     available: bool
-    """Whether it has room, trusts its clock and is not about to stop."""
+    """Whether its disk works and has room, it trusts its clock, and it is not about to stop."""
     receiving: bool
     replicas: int
     leases: int
@@ -148,6 +148,11 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """The disk space that its data takes, and that is left for more. Both are 0 before cluster version 12."""
     has_spare_capacity: bool = False
     """Whether leases may follow their clients to it. Releases before cluster version 13 never set this."""
+    is_disk_hanging: bool = False
+    is_disk_stalled: bool = False
+    is_slow: bool = False
+    is_unfit: bool = False
+    """Whether it should get no leases. Releases before cluster version 15 neither set nor read these four."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):

@@ -18,6 +18,7 @@ from typing import Final
 
 from txndb.sim.broken import (
     admission,
+    availability,
     batching,
     catalog,
     columnar,
@@ -47,6 +48,7 @@ _PARTS: Final = (
     sql,
     batching,
     admission,
+    availability,
     columnar,
     wires,
     yielding,

@@ -6,7 +6,7 @@ how many were synced, and applies them to its durable state only at a crash.
 
 Invariants:
 1. After a crash the engine holds exactly the first k batches written, for a random k with synced <= k <= written.
-2. The caller must call `flush_memtables` right after a sync, with no write in between (rule P3). Otherwise it raises.
+2. `flush_memtables` syncs first (rule P3).
 """
 
 from __future__ import annotations
@@ -112,7 +112,6 @@ class CrashEngine:
         self._engine = engine
         self._flush_bytes = flush_bytes
         self._unflushed_bytes = 0
-        self._written_since_sync = False
         self.dead = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -135,7 +134,6 @@ class CrashEngine:
         self._store.record(copy)
         self._engine.write(batch)
         self._unflushed_bytes += batch.bytes
-        self._written_since_sync = True
 
     def sync(self) -> None:
         self._check()
@@ -144,7 +142,6 @@ class CrashEngine:
             error = OSError(errno.EIO, "simulated sync error of the engine")
             raise StoreError("the engine cannot sync its log") from error
         self._store.mark_synced()
-        self._written_since_sync = False
         if (then := self._store.after_next_sync) is not None:
             self._store.after_next_sync = None
             then()
@@ -153,12 +150,14 @@ class CrashEngine:
         self._engine.checkpoint(path)
 
     def flush_memtables(self) -> None:
-        self._check()
-        assert not self._written_since_sync, "P3: a write came between the sync and the memtable flush"
+        self.sync()
         self._unflushed_bytes = 0
 
     def needs_flush(self) -> bool:
         return self._unflushed_bytes >= self._flush_bytes
+
+    def needs_sync(self) -> bool:
+        return False
 
     def is_behind(self) -> bool:
         return False

@@ -48,24 +48,47 @@ class SimIo:
         self.options = options
         self._free_us = 0
         self._power_lost = power_lost
+        self.slowdown = 1
+        """The factor by which all calls take longer."""
+        self._hanging: list[Callable[[], None]] | None = None
+        """The calls that wait for `resume`, or None unless the disk hangs."""
 
     def stall(self, duration_us: int) -> None:
         """Inject a fault that stalls the disk for `duration_us`."""
         self._free_us = max(self._free_us, self._loop.now_us) + duration_us
 
+    def hang(self) -> None:
+        """Inject a fault that stalls the disk until `resume`."""
+        if self._hanging is None:
+            self._hanging = []
+
+    def resume(self) -> None:
+        """End `hang`, and run the calls that have waited."""
+        waiting = self._hanging or []
+        self._hanging = None
+        for schedule in waiting:
+            schedule()
+
     def run(self, call: Callable[[], T]) -> Awaitable[T]:
+        future: asyncio.Future[T] = self._loop.create_future()
+        if self._hanging is None:
+            self._schedule(call, future)
+        else:
+            self._hanging.append(lambda: self._schedule(call, future))
+        return future
+
+    def _schedule(self, call: Callable[[], T], future: asyncio.Future[T]) -> None:
         rng = self._rng
         options = self.options
         latency = options.latency_min_us + int(rng.random() * 2.0 * options.latency_mean_us)
         if options.slow and rng.random() < options.slow:
             latency *= 10 + rng.randrange(90)
+        latency *= self.slowdown
         start = max(self._free_us, self._loop.now_us)
         self._free_us = start + latency
         effect_us = start + int(latency * rng.random())
-        future: asyncio.Future[T] = self._loop.create_future()
         context = self._incarnation.context
         self._loop.call_at_us(effect_us, self._perform, call, future, self._free_us, context=context)
-        return future
 
     def _perform(self, call: Callable[[], T], future: asyncio.Future[T], done_us: int) -> None:
         context = self._incarnation.context

@@ -12,7 +12,8 @@ Invariants:
 1. Virtual time never goes back, and never moves while a callback is ready.
 2. After `Incarnation.kill`, no callback, timer or task step of that process runs, not even a `finally` block. To ensure
    this, its unfinished tasks are kept in the loop's `graveyard` list until `dispose`.
-3. Callbacks of a paused process run after `resume`, in the order in which they became due.
+3. Callbacks of a paused process run after `resume`, and those of a starved one as its quota allows, in the order in
+   which they became due.
 4. An exception from a callback propagates out of `run_until_us`, and so fails the simulation.
 5. At most `callbacks_at_once_max` callbacks run at one instant. More are reported as a livelock.
 
@@ -44,6 +45,8 @@ _TIMERS_PRUNE_MIN: Final = 200
 _RUNNING = 0
 _PAUSED = 1
 _DEAD = 2
+_STARVED = 3
+_QUOTA_PERIOD_US: Final = 100_000
 
 
 class LivelockError(AssertionError):
@@ -69,6 +72,8 @@ class Incarnation:
         self.tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self.on_death: dict[int, Callable[[], None]] = {}
         self._death_key = 0
+        self.quota_left = 0
+        """How many more callbacks a starved process may run in this period."""
         self.context = Context()
         self.context.run(INCARNATION.set, self)
 
@@ -123,6 +128,19 @@ class Incarnation:
             self.state = _RUNNING
             self.loop.requeue(self.deferred)
             self.deferred.clear()
+
+    def starve(self, share: float, callback_us: int) -> None:
+        """Give the process only this share of a core from now on, as a CPU quota of Linux does.
+
+        Each callback is taken to cost `callback_us`. Once the quota is used up, the process waits for the next period.
+        """
+        if self.state != _DEAD:
+            self.state = _STARVED
+            self.quota_left = max(1, round(share * _QUOTA_PERIOD_US / callback_us))
+            self.loop.requeue_first(self.deferred)
+            self.deferred.clear()
+            next_period_us = self.loop.now_us + _QUOTA_PERIOD_US
+            self.loop.call_at_us(next_period_us, self.starve, share, callback_us, context=Context())
 
 
 INCARNATION: Final[contextvars.ContextVar[Incarnation]] = contextvars.ContextVar("INCARNATION")
@@ -280,6 +298,10 @@ class VirtualLoop(base_events.BaseEventLoop):
         """Queue the callbacks that were deferred while their process was paused."""
         self._queue.extend(handles)
 
+    def requeue_first(self, handles: deque[_Handle]) -> None:
+        """Queue deferred callbacks ahead of those that have become due at this instant."""
+        self._queue.extendleft(reversed(handles))
+
     def dispose(self) -> None:
         """End the simulation. Nothing scheduled runs any more, and unfinished tasks are dropped silently."""
         self._buried = True
@@ -338,9 +360,11 @@ class VirtualLoop(base_events.BaseEventLoop):
                 context = handle.context
                 incarnation = context.get(get_incarnation)
                 if incarnation is not None and incarnation.state:
-                    if incarnation.state == _PAUSED:
-                        incarnation.deferred.append(handle)
-                    continue
+                    if incarnation.state != _STARVED or not incarnation.quota_left:
+                        if incarnation.state != _DEAD:
+                            incarnation.deferred.append(handle)
+                        continue
+                    incarnation.quota_left -= 1
                 ran += 1
                 try:
                     context.run(callback, *handle.args)

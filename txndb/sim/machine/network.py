@@ -50,6 +50,8 @@ Frames are far more frequent, so at the same rate calls and snapshots would hard
 _CALLS_LOST_MAX: Final = 0.1
 """The highest share of lost calls. A joining node needs several calls in a row to succeed."""
 _GARBAGE_BYTES_MAX: Final = 64
+_HALF_OPEN_US: Final = (3_000_000, 6_000_000)
+"""The shortest and longest time until an end gives up a half-open connection."""
 _LATE_US: Final = 500_000
 """A message in flight that is due later than this must have been delayed by a fault. See `Network.heal`."""
 
@@ -165,6 +167,23 @@ class Network:
             for connection in list(transport.peers.values()):
                 if connection.other(transport).machine == machine_b:
                     self.break_connection(connection, abrupt=True)
+
+    def forget_connections(self, machine: int, rng: Random) -> None:
+        """Leave a machine's connections half-open, as a firewall does that has lost its state.
+
+        Nothing arrives on them any more, but new connections work. An end notices only when its kernel gives up.
+        """
+        for transport in list(self.listeners.values()):
+            if transport.machine != machine:
+                continue
+            for connection in list(transport.peers.values()):
+                if not connection.broken:
+                    connection.broken = True
+                    for end in connection.ends:
+                        when = self.loop.now_us + rng.randrange(*_HALF_OPEN_US)
+                        self.loop.call_at_us(
+                            when, end.notice_broken, connection, context=end.incarnation.context
+                        )
 
     def heal(self, options: NetworkOptions) -> None:
         """Repair all links, and use `options` from now on. A connection that still has a frame in flight from when

@@ -13,6 +13,7 @@ requests. `txndb.cluster.node` owns the store and connects it to the network, th
 | `installer` | replaces a replica's state by a snapshot |
 | `compactor` | truncates the logs and deletes old segments |
 | `capacity` | holds back new data while the disk is full or the engine is behind |
+| `disk_watch` | notices that the disk has stalled |
 | `writer` | writes to the engine, and stops the node if that fails |
 
 Invariants:

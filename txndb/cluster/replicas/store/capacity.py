@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from txndb.cluster.environment import Environment
+from txndb.cluster.replicas.store.disk_watch import DiskWatch
 from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.command import decode_command
 from txndb.ranges.replica import RESOLVED_COPIES, NodeResources, Replica, brings_data, stores_statistics
@@ -17,9 +18,15 @@ class Capacity:
     """The state of a store's disk and engine at their last checks."""
 
     def __init__(
-        self, env: Environment, engine: VersionedEngine, log: RaftLog, resources: NodeResources
+        self,
+        env: Environment,
+        engine: VersionedEngine,
+        log: RaftLog,
+        resources: NodeResources,
+        disk: DiskWatch,
     ) -> None:
         self._env = env
+        self._disk = disk
         self._engine = engine
         self._log = log
         self._resources = resources
@@ -100,8 +107,8 @@ class Capacity:
         Proposals are refused first, before the log needs its reserved space. A reserve that has been used is refilled.
         """
         try:
-            await self._env.log_io.run(self._log.refill_reserve)
-            for_proposals, for_entries, self.free_bytes = await self._env.log_io.run(
+            await self._disk.log_io.run(self._log.refill_reserve)
+            for_proposals, for_entries, self.free_bytes = await self._disk.log_io.run(
                 lambda: (self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes())
             )
         except OSError as error:

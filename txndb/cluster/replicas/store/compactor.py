@@ -9,13 +9,12 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.store.capacity import Capacity
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.slots import Slot
-from txndb.errors import TxndbError
+from txndb.cluster.replicas.store.writer import EngineWriter
 from txndb.primitives.ids import RangeId
 from txndb.raft.types import Role
 from txndb.resources.limits import HEARTBEAT_MISSED_US, LOG_ROOM_BYTES_MIN, LOG_TRUNCATE_BYTES_MIN
 from txndb.storage.raftlog import RaftLog, ReplicaLog
 from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
-from txndb.storage.versioned import VersionedEngine
 
 
 class LogCompactor:
@@ -25,7 +24,7 @@ class LogCompactor:
         self,
         *,
         env: Environment,
-        engine: VersionedEngine,
+        writer: EngineWriter,
         log: RaftLog,
         options: RaftOptions,
         slots: Mapping[RangeId, Slot],
@@ -33,12 +32,14 @@ class LogCompactor:
         flush_loop: FlushLoop,
     ) -> None:
         self._env = env
-        self._engine = engine
+        self._writer = writer
+        self._engine = writer.engine
         self._log = log
         self._options = options
         self._slots = slots
         self._capacity = capacity
         self._flush_loop = flush_loop
+        self._is_flushing = False
         self.running_count = 0
         """How many calls of `compact` are running."""
         self.completed_count = 0
@@ -81,16 +82,11 @@ class LogCompactor:
     async def _truncate_logs(self, recent: int, limit: int) -> None:
         points = {slot: self._truncation_point(slot, recent, limit) for slot in self._slots.values()}
         grown = {slot: point for slot, point in points.items() if point is not None}
-        if not grown and not self._engine.needs_flush():
+        if not (grown or self._engine.needs_flush() or self._engine.needs_sync()):
             return
-        try:
-            await self._sync_applied()
-            if self._engine.needs_flush():
-                self._engine.sync()  # syncs the few writes since, with none between this and the flush (P3)
-                self._engine.flush_memtables()
-        except (OSError, TxndbError) as error:
-            self._env.fatal(error)
-            return
+        await self._sync_applied()
+        if self._engine.needs_flush() and not self._is_flushing:
+            await self._flush_memtables()
         for slot, (index, term) in grown.items():
             state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
             if state is not None and slot.log.first_index() <= index <= state.applied_index:
@@ -99,7 +95,18 @@ class LogCompactor:
 
     async def _sync_applied(self) -> None:
         """Make the applied state durable in the engine before the logs are truncated below it (P3)."""
-        await self._env.engine_io.run(self._engine.sync)
+        await self._writer.sync()
+
+    async def _flush_memtables(self) -> None:
+        """Flush the memtables. No entries are applied meanwhile, because a write during the last sync before the flush
+        would have to wait for that sync on the event loop (P3).
+        """
+        self._is_flushing = True
+        try:
+            with self._flush_loop.held():
+                await self._writer.flush_memtables()
+        finally:
+            self._is_flushing = False
 
     def _truncation_point(self, slot: Slot, recent: int, limit: int) -> tuple[int, int] | None:
         """Return the index and term up to which a replica's log should be truncated now, or None.

@@ -14,6 +14,7 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.replicas.store.capacity import Capacity
 from txndb.cluster.replicas.store.compactor import LogCompactor
+from txndb.cluster.replicas.store.disk_watch import DiskWatch
 from txndb.cluster.replicas.store.factory import ReplicaFactory
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.installer import SnapshotInstaller
@@ -87,13 +88,16 @@ class Store:
         self.resources.may_have_lost_commits = engine.get(RECOVERED_KEY) is not None
         self.contention = ContentionLog(env.time)
         self.resources.contention = self.contention
-        self.writer = EngineWriter(env, engine)
-        self.capacity = Capacity(env, engine, log, self.resources)
+        self.disk = DiskWatch(env)
+        self.writer = EngineWriter(env, engine, self.disk.engine_io)
+        self.capacity = Capacity(env, engine, log, self.resources, self.disk)
         self.flush_loop = FlushLoop(
             env,
             owner,
             log,
             clock,
+            log_io=self.disk.log_io,
+            resources=self.resources,
             process_outputs=self._process_outputs,
             install_snapshot=self._start_install,
         )
@@ -117,7 +121,6 @@ class Store:
             process_outputs=self._process_outputs,
         )
         self._right_halves = RightHalves(
-            env=env,
             node_id=node,
             owner=owner,
             clock=clock,
@@ -138,7 +141,7 @@ class Store:
         )
         self.compactor = LogCompactor(
             env=env,
-            engine=engine,
+            writer=self.writer,
             log=log,
             options=raft_options,
             slots=self.slots,

@@ -7,25 +7,34 @@ in a worker while the next flush is collected (group commit). When the flush is 
 their committed entries are applied (rule P1).
 
 A replica has only one Ready outstanding at a time, which keeps its steps in order. A leader sends its messages before
-the flush (B5), and applies durable entries as soon as they are committed.
+the flush (B5), and applies durable entries as soon as they are committed. While its Ready waits for the disk, it sends
+nothing else but the messages that transfer its lease (A1).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
 
 from txndb.clock import Clock
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.replicas.store.disk_watch import WatchedIo
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, StoreError
-from txndb.raft.types import NEVER_US, Entry, Ready, Snapshot, SoftState
+from txndb.raft import quorum
+from txndb.raft.types import NEVER_US, Entry, Message, Ready, Snapshot, SoftState
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.outputs import RaftReady
+from txndb.ranges.replica import NodeResources
 from txndb.storage.raftlog import PendingFlush, RaftLog
+
+HANGING_QUORUM_US: Final = 30_000_000
+"""How long a range keeps its leader, and so its locks, while it has no quorum of working disks (A1)."""
 
 
 class FlushLoop:
@@ -38,6 +47,8 @@ class FlushLoop:
         log: RaftLog,
         clock: Clock,
         *,
+        log_io: WatchedIo,
+        resources: NodeResources,
         process_outputs: Callable[[Slot], None],
         install_snapshot: Callable[[Slot, Ready, Snapshot], None],
     ) -> None:
@@ -45,6 +56,8 @@ class FlushLoop:
         self._env = env
         self._owner = owner
         self._log = log
+        self._log_io = log_io
+        self._resources = resources
         self._clock = clock
         self._process_outputs = process_outputs
         self._install_snapshot = install_snapshot
@@ -58,6 +71,8 @@ class FlushLoop:
         self._marked: list[Slot] = []
         self._pump_due = False
         """Whether `_pump` is scheduled or running, and so will see a replica that is marked now."""
+        self._held: list[Callable[[], None]] | None = None
+        """The steps to take when the loop resumes, or None unless it is `held`."""
 
         self._running_flush: PendingFlush | None = None
         self._to_persist: list[tuple[Slot, Ready]] = []
@@ -67,7 +82,6 @@ class FlushLoop:
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = 0
-        self.leases_lost = 0
 
     def add(self, slot: Slot) -> None:
         """Start driving a new replica."""
@@ -78,6 +92,17 @@ class FlushLoop:
     def close(self) -> None:
         """Stop taking and finishing Readys."""
         self.is_closed = True
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Take and finish no Readys meanwhile, so that no entries are applied. Only one task at a time may do this."""
+        steps = self._held = [self._pump]
+        try:
+            yield
+        finally:
+            self._held = None
+            for step in steps:
+                self._loop.call_soon(step)
 
     # -- timers --------------------------------------------------------------------------------------------
 
@@ -90,10 +115,23 @@ class FlushLoop:
                 del self.awake[slot]
                 continue
             for silent in raft.silent(now_us):
-                raft.excuse(silent, now_us, self._env.transport.reachable_us(node_of(silent)))
+                reachable_us = self._env.transport.reachable_us(node_of(silent))
+                raft.excuse(silent, now_us, reachable_us, self._patience_us(slot))
             slot.replica.tick(now_us)
+            if raft.is_transferring and (slot.outstanding is not None or self._held is not None):
+                self._send(slot, raft.take_transfer_messages())
+                self._owner.send_queued()
             if slot.replica.out:
                 self._process_outputs(slot)
+
+    def _patience_us(self, slot: Slot) -> int:
+        """Return how long to put up with a silent replica if an election could not succeed anyway, and otherwise 0."""
+        hanging = self._resources.hanging
+        if hanging and not quorum.holds(
+            slot.replica.raft.config, lambda voter: node_of(voter) not in hanging
+        ):
+            return HANGING_QUORUM_US
+        return 0
 
     def _wake_for_bulk(self, due_us: int) -> None:
         delay_us = max(due_us - self._clock.source.monotonic_us(), 1_000)
@@ -137,7 +175,7 @@ class FlushLoop:
 
     def _pump(self) -> None:
         self._pump_due = True  # this call also takes the replicas that are marked while it runs
-        while not self.is_closed:
+        while not self.is_closed and self._held is None:
             if self._marked:
                 marked = self._marked
                 self._marked = []
@@ -172,7 +210,7 @@ class FlushLoop:
                 return
             self._to_persist.append((slot, ready))
             if ready.sends_early:
-                self._send(slot, ready)
+                self._send(slot, ready.messages)
         else:
             self.finish(slot, ready)
 
@@ -216,7 +254,7 @@ class FlushLoop:
         self.flush_count += 1
         if self.recorder is not None:
             self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
-        future = asyncio.ensure_future(self._env.log_io.run(pending.run))
+        future = self._log_io.run(pending.run)
         future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
 
     def _on_flushed(
@@ -231,6 +269,9 @@ class FlushLoop:
             return  # closing flushes once more, and raises the error there
         if error is not None:
             self._env.fatal(error)  # a failed write or sync ends the process (P1)
+            return
+        if self._held is not None:
+            self._held.append(lambda: self._on_flushed(done, pending, batch, waiters))
             return
         self._running_flush = None
         self._log.end_flush(pending)
@@ -260,7 +301,7 @@ class FlushLoop:
         if ready.soft_state is not None:
             self._change_role(slot, ready.soft_state)
         if ready.messages:
-            self._send(slot, ready)
+            self._send(slot, ready.messages)
             if ready.entries and ready.committed:
                 self._owner.send_queued()  # a follower's acknowledgement does not wait for it to apply
         if ready.committed and not self._apply(slot, ready.committed):
@@ -283,20 +324,18 @@ class FlushLoop:
         replica = slot.replica
         before = replica.leaseholder
         replica.on_soft_state(soft_state)
-        if replica.leaseholder is not before:
-            if replica.leaseholder is not None:
-                self.elections_won += 1
-            if before is not None and not before.frozen:  # a frozen leaseholder has transferred its lease
-                self.leases_lost += 1
+        if replica.leaseholder not in (before, None):
+            self.elections_won += 1
         if replica.out:
             self._process_outputs(slot)
 
-    def _send(self, slot: Slot, ready: Ready) -> None:
+    def _send(self, slot: Slot, messages: list[Message]) -> None:
+        """Send the messages, and empty their list so that they are sent only once."""
         range_id = slot.replica.range_id
         send = self._owner.send
-        for message in ready.messages:
+        for message in messages:
             send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
-        ready.messages = []
+        messages.clear()
 
     def _apply(self, slot: Slot, entries: Sequence[Entry]) -> bool:
         """Apply entries. Return False if that failed, which stops the node."""

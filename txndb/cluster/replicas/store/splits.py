@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from txndb.clock import Clock
-from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.flush_loop import FlushLoop
 from txndb.cluster.replicas.store.lifecycle import Lifecycle
 from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.errors import InternalError, TxndbError
+from txndb.errors import InternalError
 from txndb.primitives.ids import NodeId
 from txndb.raft.types import AnyMessage, Append
 from txndb.ranges.descriptor import RangeDescriptor
@@ -34,7 +33,6 @@ class RightHalves:
     def __init__(
         self,
         *,
-        env: Environment,
         node_id: NodeId,
         owner: StoreNode,
         clock: Clock,
@@ -44,7 +42,6 @@ class RightHalves:
         lifecycle: Lifecycle,
         flush_loop: FlushLoop,
     ) -> None:
-        self._env = env
         self._node_id = node_id
         self._owner = owner
         self._clock = clock
@@ -82,11 +79,7 @@ class RightHalves:
     async def _open(
         self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch, gc_due_ts: int
     ) -> None:
-        try:
-            await self._sync()
-        except (OSError, TxndbError) as error:
-            self._env.fatal(error)
-            return
+        await self._sync()
         placeholder = self._table.slots.get(right.range_id)
         if placeholder is not None:
             await placeholder.wait_until_idle()
@@ -119,7 +112,7 @@ class RightHalves:
 
     async def _sync(self) -> None:
         """Sync the write batch in which a split created a new range, before anything depends on that range (P5)."""
-        await self._env.engine_io.run(self._engine.sync)
+        await self._writer.sync()
 
     def _is_obsolete_split(self, right: RangeDescriptor, placeholder: Slot | None) -> bool:
         """Return whether this node's replica of the right half has been destroyed, replaced or set to await a snapshot.

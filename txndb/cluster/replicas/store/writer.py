@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from txndb.cluster.environment import Environment
+from txndb.cluster.replicas.store.disk_watch import WatchedIo
 from txndb.errors import TxndbError
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
@@ -11,8 +14,9 @@ from txndb.storage.versioned import VersionedEngine
 class EngineWriter:
     """Writes and syncs the engine, for changes that do not come from applying log entries."""
 
-    def __init__(self, env: Environment, engine: VersionedEngine) -> None:
+    def __init__(self, env: Environment, engine: VersionedEngine, engine_io: WatchedIo) -> None:
         self._env = env
+        self._engine_io = engine_io
         self.engine = engine
 
     def write(self, batch: WriteBatch) -> None:
@@ -25,8 +29,15 @@ class EngineWriter:
 
     async def sync(self) -> None:
         """Make the engine durable. A failure ends this node, as in `write`."""
+        await self._run(self.engine.sync)
+
+    async def flush_memtables(self) -> None:
+        """Make the engine durable, and start to write out its memtables. A failure ends this node, as in `write`."""
+        await self._run(self.engine.flush_memtables)
+
+    async def _run(self, call: Callable[[], None]) -> None:
         try:
-            await self._env.engine_io.run(self.engine.sync)
+            await self._engine_io.run(call)
         except (OSError, TxndbError) as error:
             self._env.fatal(error)
             raise

@@ -1,0 +1,81 @@
+"""Measures the age of a store's oldest unfinished disk operation, in the Raft log and in the engine (rule A1).
+
+The age counts only the time in which this process ran. After a suspension, an operation may have finished long ago
+although its result has not been delivered yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from txndb.cluster.environment import Environment, IoExecutor
+
+T = TypeVar("T")
+
+HANGING_US: Final = 1_000_000
+"""From this age on, the other nodes are told that the disk hangs, so that they do not count on it."""
+STALLED_US: Final = 1_500_000
+"""From this age on, the disk counts as stalled. It is below `BUSY_US_MAX`, after which the followers of this node's
+leaders would hold elections, in which all locks are lost.
+"""
+TICK_US_MAX: Final = 100_000
+
+
+class WatchedIo:
+    """An `IoExecutor` that knows how long its oldest unfinished call has waited."""
+
+    def __init__(self, io: IoExecutor) -> None:
+        self._io = io
+        self._now_us = 0
+        self._began_us: dict[asyncio.Future[Any], int] = {}
+
+    def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
+        future = asyncio.ensure_future(self._io.run(call))
+        if not future.done():
+            self._began_us[future] = self._now_us
+            future.add_done_callback(self._began_us.pop)
+        return future
+
+    def advance(self, elapsed_us: int) -> int:
+        """Let time pass, and return the age of the oldest unfinished call, or 0 if there is none."""
+        self._now_us += elapsed_us
+        return self._now_us - next(iter(self._began_us.values()), self._now_us)
+
+
+class DiskWatch:
+    """The two I/O workers of a store, and whether they make progress."""
+
+    def __init__(self, env: Environment) -> None:
+        self._time = env.time
+        self.log_io = WatchedIo(env.log_io)
+        self.engine_io = WatchedIo(env.engine_io)
+        self._ticked_us = env.time.monotonic_us()
+        self.waited_us = 0
+        """The age of the oldest unfinished operation at the last tick."""
+        self._waiting_part = ""
+
+    def on_tick(self) -> None:
+        """Update the age. Called many times a second."""
+        now_us = self._time.monotonic_us()
+        elapsed_us = min(now_us - self._ticked_us, TICK_US_MAX)
+        self._ticked_us = now_us
+        log_us = self.log_io.advance(elapsed_us)
+        engine_us = self.engine_io.advance(elapsed_us)
+        self.waited_us = max(log_us, engine_us)
+        self._waiting_part = "Raft log" if log_us >= engine_us else "storage engine"
+
+    @property
+    def is_hanging(self) -> bool:
+        return self.waited_us >= HANGING_US
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.waited_us >= STALLED_US
+
+    def problem(self) -> str:
+        """Describe the stall for an operator, or return "" if there is none."""
+        if not self.is_stalled:
+            return ""
+        return f"the disk has stalled: a write of the {self._waiting_part} does not finish. Check the data volume"
