@@ -1,9 +1,9 @@
 """`RealCluster`: node processes on this machine, with RocksDB and sockets, and fault injection.
 
 It has the same methods as the simulated cluster (`world`), so a test may run against either. Network faults are
-injected in a proxy that the nodes advertise (`proxy`), and process faults with signals. `skew` needs libfaketime
-(Debian: faketime) and a cluster made with `clocks=True`, whose clock error bound is 100 ms, so that each commit waits
-for 200 ms.
+injected in a proxy that the nodes advertise (`proxy`), process faults with signals, and disk stalls by
+`stallable`. `skew` needs libfaketime (Debian: faketime) and a cluster made with `clocks=True`, whose clock error bound
+is 100 ms, so that each commit waits for 200 ms.
 
 Invariant: `close` (or the end of the `with` block) stops everything that was started, whatever happened.
 """
@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from txndb.client.connection import Connection, connect
+from txndb.testing import stallable
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port, wait_replicated
 from txndb.tools.proxy import FaultProxy
 from txndb.tools.retryfilter import FailurePlan
@@ -52,6 +53,7 @@ class RealCluster:
         self._proxy = FaultProxy(self._cluster.pids, self.failures)
         self._sql_ports: list[int] = []
         self._clock_files: list[Path] = []
+        self._stall_markers = {number: directory / f"stall{number}" for number in range(1, nodes + 1)}
         self._connections: list[Connection] = []
         for number in range(1, nodes + 1):
             port = free_port()
@@ -63,7 +65,11 @@ class RealCluster:
                 self._clock_files.append(directory / f"clock{number}")
                 environment = faked_clock(self._clock_files[-1])
             self._cluster.define_node(
-                own, rpc=f"{HOST}:{port}", advertise=f"{HOST}:{proxy_port}", environment=environment
+                own,
+                rpc=f"{HOST}:{port}",
+                advertise=f"{HOST}:{proxy_port}",
+                environment=environment,
+                prefix=stallable.command_prefix(self._stall_markers[number]),
             )
             self._sql_ports.append(self._proxy.listen_for_clients(number, partial(self._sql_address, number)))
         try:
@@ -131,6 +137,7 @@ class RealCluster:
     def restart(self, node: int) -> None:
         """Start a node again, on its directory; returns when it serves."""
         it = self._node(node)
+        self._stall_markers[node].unlink(missing_ok=True)
         if it.is_running:
             it.stop()
         self._note(f"start node {node}")
@@ -145,6 +152,16 @@ class RealCluster:
         """Resume a node with SIGCONT."""
         self._note(f"resume node {node}")
         self._node(node).send_signal(signal.SIGCONT)
+
+    def stall_disk(self, node: int) -> None:
+        """Make a node's writes and syncs hang, until `resume_disk`, `restart` or `heal`. Its process keeps running."""
+        self._stall_markers[self._node(node).number].touch()
+        self._note(f"stall the disk of node {node}")
+
+    def resume_disk(self, node: int) -> None:
+        """End the stall of a node's disk."""
+        self._stall_markers[self._node(node).number].unlink(missing_ok=True)
+        self._note(f"resume the disk of node {node}")
 
     def skew(self, node: int, offset_us: int) -> None:
         """Offset a node's wall clock. More than 100 ms violates its error bound. This needs `clocks=True`."""
@@ -165,6 +182,8 @@ class RealCluster:
         """End every fault; returns when all nodes serve."""
         self._note("heal")
         self._proxy.heal()
+        for marker in self._stall_markers.values():
+            marker.unlink(missing_ok=True)
         for path in self._clock_files:
             write_offset(path, 0)
         self.failures.fail(0)

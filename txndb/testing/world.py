@@ -188,6 +188,20 @@ class SimulatedCluster:
             host.note("is resumed")
             host.incarnation.resume()
 
+    def stall_disk(self, node: int) -> None:
+        """Make a node's writes and syncs hang, until `resume_disk`, `restart` or `heal`. Its process keeps running."""
+        host = self._host(node)
+        if host.env is not None:
+            host.note("has a stalled disk")
+            for worker in host.env.workers:
+                worker.hang()
+
+    def resume_disk(self, node: int) -> None:
+        """End the stall of a node's disk."""
+        host = self._host(node)
+        for worker in host.env.workers if host.env is not None else ():
+            worker.resume()
+
     def skew(self, node: int, offset_us: int) -> None:
         """Offset a node's wall clock. Beyond the error bound, data stays correct but real-time order may not (see
         `docs/reference/guarantees.md`).
@@ -209,6 +223,7 @@ class SimulatedCluster:
         self.failures.fail(0)
         for host in self._hosts:
             host.clock.jump(0)
+            self.resume_disk(host.machine)
             if host.incarnation is not None:
                 host.incarnation.resume()
             if not host.alive:

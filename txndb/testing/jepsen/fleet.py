@@ -28,6 +28,7 @@ from typing import Final, Self
 import msgspec
 
 from txndb.errors import DiskFullError, StoreError, UnavailableError
+from txndb.testing import stallable
 from txndb.testing.cluster import faked_clock, write_offset
 from txndb.testing.jepsen.disk import SmallDisk
 from txndb.testing.jepsen.links import Links
@@ -72,12 +73,13 @@ class FleetNode:
 
 class Setup(msgspec.Struct, frozen=True):
     """The nodes' configuration. `error_us` is the bound given to `--clock`, `faked_clocks` enables libfaketime, and
-    `small_disks` lists the nodes with a small disk."""
+    `small_disks` lists the nodes with a small disk. With `stallable_disks`, any node's disk can be stalled."""
 
     error_us: int = 2_000
     faked_clocks: bool = False
     small_disks: frozenset[int] = frozenset()
     secure: bool = False
+    stallable_disks: bool = False
 
 
 class Fleet:
@@ -183,6 +185,21 @@ class Fleet:
         assert disk is not None
         disk.release()
 
+    def stall_disk(self, number: int) -> None:
+        """Make a node's writes and syncs hang. This needs a setup with `stallable_disks`."""
+        if not self.setup.stallable_disks:
+            raise ValueError(
+                f"cannot stall the disk of node {number}: the cluster was not set up with stallable_disks"
+            )
+        self._stall_marker(number).touch()
+
+    def resume_disk(self, number: int) -> None:
+        """End the stall of a node's disk."""
+        self._stall_marker(number).unlink(missing_ok=True)
+
+    def _stall_marker(self, number: int) -> Path:
+        return self.directory / f"stall{number}"
+
     def excuse(self, number: int, why: str) -> None:
         """Record why a node is expected to exit, so that its exit is not reported as a failure. An empty reason
         clears this.
@@ -219,6 +236,7 @@ class Fleet:
                 write_offset(member.clock, 0)
             if member.disk is not None:
                 member.disk.release()
+            self.resume_disk(member.number)
             self.resume(member.number)
 
     def close(self) -> None:
@@ -290,13 +308,14 @@ class Fleet:
         clock = home / "clock" if self.setup.faked_clocks else None
         environment = faked_clock(clock) if clock is not None else None
         disk = SmallDisk(home / "data") if number in self.setup.small_disks else None
+        stalling = stallable.command_prefix(self._stall_marker(number)) if self.setup.stallable_disks else []
         process = self._cluster.define_node(
             own,
             rpc=place.rpc,
             sql=place.sql,
             http=place.http,
             environment=environment,
-            prefix=place.prefix,
+            prefix=[*place.prefix, *stalling],
             advertise=place.advertise,
         )
         made = FleetNode(number, process, place.advertise, disk=disk, clock=clock)

@@ -1,8 +1,9 @@
 """Injects random faults into a real cluster, and records when each begins and ends.
 
 Two threads, called lanes, each run one fault after another. One disturbs processes (kill, pause, term, disk-full,
-membership), and the other the network and clocks (partition, delay, loss, clock). So faults of the two lanes overlap,
-and no two threads touch the same process. There are pauses between faults, because many bugs show during recovery.
+disk-stall, membership), and the other the network and clocks (partition, delay, loss, clock). So faults of the two
+lanes overlap, and no two threads touch the same process. There are pauses between faults, because many bugs show during
+recovery.
 
 Invariants:
 1. Every fault that began is ended by its lane, or by `Fleet.heal`.
@@ -26,6 +27,7 @@ from txndb.testing.jepsen.links import halves
 from txndb.tools.proxy import Link
 
 HOLD_S: Final = (0.5, 6.0)
+STALL_S: Final = (1.0, 10.0)
 PAUSE_S: Final = (0.2, 2.5)
 _DELAYS_S: Final = (0.02, 0.1, 0.3)
 _LOSSES: Final = (2, 10, 30)
@@ -193,6 +195,23 @@ def disk_full(context: FaultContext) -> None:
         context.fleet.excuse(node, "")
 
 
+def disk_stall(context: FaultContext) -> None:
+    """Stall the disks of some nodes for a while. Sometimes kill those nodes before their writes have finished."""
+    victims = context.victims(context.victim_count())
+    ends_with_kill = context.rng.random() < 0.25
+    with context.fault("disk-stall", f"nodes {victims}{', then killed' * ends_with_kill}"):
+        try:
+            for node in victims:
+                context.fleet.stall_disk(node)
+            context.wait(context.rng.uniform(*STALL_S))
+            for node in victims if ends_with_kill else ():
+                context.fleet.kill(node)
+        finally:
+            for node in victims:
+                context.fleet.resume_disk(node)
+        context.fleet.restart(victims)
+
+
 def membership(context: FaultContext) -> None:
     """Change the cluster's membership: the first call adds a node, and one later call stops a node permanently."""
     if not context.added:
@@ -330,6 +349,7 @@ PROCESS_FAULTS: Final[dict[str, Fault]] = {
     "pause": pause,
     "term": term,
     "disk-full": disk_full,
+    "disk-stall": disk_stall,
     "membership": membership,
 }
 OUTER_FAULTS: Final[dict[str, Fault]] = {

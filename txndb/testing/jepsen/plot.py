@@ -31,6 +31,7 @@ _BANDS: Final = {
     "pause": "#8e44ad",
     "term": "#d35400",
     "disk-full": "#7f6000",
+    "disk-stall": "#b45f06",
     "membership": "#16a085",
     "partition": "#2c3e50",
     "delay": "#2980b9",

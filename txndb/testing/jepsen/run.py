@@ -104,6 +104,7 @@ class Round(msgspec.Struct, frozen=True):
             faked_clocks=moved,
             secure=self.secure,
             small_disks=frozenset({small} if small else ()),
+            stallable_disks="disk-stall" in self.nemesis,
         )
 
 
