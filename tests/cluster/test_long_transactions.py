@@ -13,8 +13,9 @@ import pytest
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.errors import RetryError
 from txndb.resources.limits import OUTCOME_TTLS_MAX
+from txndb.sim.clients import SimConnection
 from txndb.sim.machine.network import NetworkOptions
-from txndb.txn.commit import write_set
+from txndb.txn.commit import committer, write_set
 
 ROWS = 100
 
@@ -110,3 +111,54 @@ def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     assert max(waits_us) < 500_000
     world.network.options = NetworkOptions()
     assert world.execute(reader, "SELECT count(*) FROM t WHERE v = 1") == [(ROWS,)]
+
+
+@pytest.mark.slow
+def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world: LeaseWorld) -> None:
+    """Each statement runs only once, although the range has long since expired outcomes from the time of its start."""
+    ttl_s = world.node(1).options.outcome_ttl_us // 1_000_000
+    world.at(
+        1,
+        "CREATE SEQUENCE calls",
+        "CREATE TABLE log (k int PRIMARY KEY)",
+        f"""CREATE FUNCTION slow(k int) RETURNS int LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM pg_sleep({2.5 * ttl_s}); RETURN k + nextval('calls') * 0; END $$""",
+        "CREATE MATERIALIZED VIEW summary AS SELECT slow(1) WITH NO DATA",
+    )
+    scripts = [
+        ["REFRESH MATERIALIZED VIEW summary"],
+        ["CREATE TABLE copied AS SELECT slow(1)"],
+        ["INSERT INTO log SELECT slow(1)"],
+        ["BEGIN ISOLATION LEVEL READ COMMITTED", "SELECT slow(1)", "INSERT INTO log VALUES (2)", "COMMIT"],
+    ]
+
+    async def run(script: list[str]) -> None:
+        connection = SimConnection(world.hosts[1], 10 * ttl_s * 1_000_000)
+        await connection.open()
+        for statement in script:
+            await connection.execute(statement)
+
+    tasks = [world.start(run(script)) for script in scripts]
+    for _ in range(3):
+        world.at(1, "UPDATE t SET v = v + 1 WHERE k = 2")  # A range expires outcomes only if it has some.
+        wait_outcome_ttls(world, 1)
+    for task in tasks:
+        assert task.done()
+        task.result()
+    counts = (
+        "SELECT (SELECT count(*) FROM summary), (SELECT count(*) FROM copied), (SELECT count(*) FROM log)"
+    )
+    assert world.at(1, counts) == [(1, 1, 2)]
+    assert world.at(2, "SELECT nextval('calls')") == [(len(scripts) + 1,)]
+
+
+@pytest.mark.slow
+def test_statement_that_exceeds_the_longest_duration_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(committer, "OUTCOME_TTLS_MAX", 1)
+    world = LeaseWorld(started=1)
+    ttl_s = world.node(1).options.outcome_ttl_us // 1_000_000
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
+    with pytest.raises(RetryError, match="run for too long"):
+        connection = SimConnection(world.hosts[0], 2 * ttl_s * 1_000_000)
+        world.run(connection.open())
+        world.run(connection.execute(f"INSERT INTO t SELECT 1 FROM pg_sleep({ttl_s + 1})"), bound_s=2 * ttl_s)

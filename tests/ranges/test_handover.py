@@ -46,3 +46,19 @@ def test_truncated_or_invalid_lease_handover_decodes_to_none() -> None:
 
 def test_lease_transfer_sends_no_locks_if_their_number_exceeds_the_limit() -> None:
     assert encode_handover(1, Timestamp(0), [_entry(handover.HANDOVER_LOCKS_MAX + 1)]) == b""
+
+
+def test_pieces_carry_the_locks_that_were_held_when_the_transfer_began() -> None:
+    sent = _entry(25)
+    points = dict(sent.points)
+    pieces = handover.cut_into_pieces([sent], locks_max=10)
+    sent.points.clear()
+    found = decode_handover(handover.encode_announcement(4, Timestamp(55), b"z"), 8)
+    assert found is not None and found.is_arriving and found.read_ts == 55
+    assert [handover.add_piece(found, piece) for piece in (*pieces, b"\xc1", b"")] == [True] * 3 + [
+        False,
+        True,
+    ]
+    (entry,) = found.entries
+    assert not found.is_arriving
+    assert (entry.points, list(entry.spans), entry.writes) == (points, list(sent.spans), sent.writes)

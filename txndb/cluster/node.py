@@ -28,6 +28,7 @@ from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
+from txndb.cluster.handovers import Handovers
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
@@ -89,6 +90,7 @@ from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
+from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
@@ -140,6 +142,7 @@ class Node:
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
         self.member_calls = member_calls.MemberCalls(self)
+        self.handovers = Handovers(self, self.member_calls)
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
@@ -458,6 +461,10 @@ class Node:
         """Return the running tasks that release the locks of this node's finished transactions."""
         return [attempt.cleanup for attempt in self.transactions.values() if attempt.cleanup is not None]
 
+    @property
+    def outcome_ttl_us(self) -> int:
+        return self.options.outcome_ttl_us
+
     def range_bytes_max(self, key: bytes) -> int:
         return self.policy.zone_at(key).range_max_bytes
 
@@ -544,6 +551,12 @@ class Node:
 
     def on_checksum(self, replica: Replica, effect: Effect) -> None:
         self.placement.consistency.on_command(replica, effect)
+
+    def offer_locks(self, replica: Replica, offer: OfferLocks) -> None:
+        self.handovers.offer(replica.range_id, offer.term, offer.pieces)
+
+    def fetch_locks(self, replica: Replica, wanted: FetchLocks) -> None:
+        self.handovers.fetch(replica, wanted.source, wanted.handover)
 
     def on_superseded(self, range_id: RangeId) -> None:
         self.placement.replica_gc.suspect(range_id)

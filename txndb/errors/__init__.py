@@ -122,6 +122,10 @@ class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=
     key: bytes = b""
 
 
+class TransactionTooLongError(RetryError):
+    """The transaction ran for longer than one that writes may. The server does not repeat it."""
+
+
 class KeyExistsError(RetryError):
     """A transaction assumed without reading that a key was absent (`Txn.expect_absent`), and that could not be
     confirmed.

@@ -922,12 +922,29 @@ class LockTable:
 
     def adopt(self, entry: LockEntry) -> None:
         """Add an entry with its locks and its token, after a split or a lease transfer, or from an earlier attempt."""
+        if self.entries.get(entry.attempt) is entry:
+            return  # It came with `take_over`.
         items: list[Item] = [(key, None, mode) for key, mode in entry.points.items()]
         items += entry.spans
         entry.points = {}
         entry.spans = HeldSpans()
         self.entries[entry.attempt] = entry
         self._grant(entry, items)
+
+    def adopt_part(self, part: LockEntry) -> None:
+        """Add some locks of an entry that arrives in pieces. The first part becomes the entry."""
+        entry = self.entries.get(part.attempt)
+        if entry is None:
+            self.adopt(part)
+        else:
+            self._grant(entry, chain(((key, None, mode) for key, mode in part.points.items()), part.spans))
+
+    def take_over(self, other: LockTable) -> None:
+        """Take all locks of another table that nobody waits in, without indexing them again. This one must be empty."""
+        assert not self.entries
+        self.entries.update(other.entries)
+        self._points = other._points
+        self._span_holders = other._span_holders
 
     # -- invariants ----------------------------------------------------------------------------------------
 

@@ -7,14 +7,14 @@ it.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from txndb.primitives.ids import Timestamp
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import Conflict
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.locks import LockEntry
+from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.state import Effect
 
 Handle = Hashable
@@ -28,7 +28,7 @@ class Handover:
     descriptor. Or they come from the parent range of a split on the same node (R1), and `generation` is then 0.
     """
 
-    __slots__ = ("end", "entries", "generation", "read_ts", "term")
+    __slots__ = ("end", "entries", "generation", "is_arriving", "read_ts", "table", "term")
 
     def __init__(
         self, term: int, read_ts: Timestamp, entries: list[LockEntry], generation: int = 0, end: bytes = b""
@@ -38,6 +38,10 @@ class Handover:
         self.entries = entries
         self.generation = generation
         self.end = end
+        self.table: LockTable | None = None
+        """The index of the locks, if they come in pieces."""
+        self.is_arriving = False
+        """Whether pieces are missing. The new leaseholder must not serve yet."""
 
     def fits(self, descriptor: RangeDescriptor) -> bool:
         """Whether the range still has the boundaries for which this handover was made."""
@@ -71,6 +75,20 @@ class SendProbe(NamedTuple):
     """Send a deadlock probe to the gateway of the transaction `probe.target`."""
 
     probe: api.Probe
+
+
+class OfferLocks(NamedTuple):
+    """Keep the pieces of a large lock table, for the leader of `term` to fetch (L4)."""
+
+    term: int
+    pieces: Iterator[bytes]
+
+
+class FetchLocks(NamedTuple):
+    """Fetch the pieces of a handover's lock table from the old leader's node (L4)."""
+
+    source: NodeId
+    handover: Handover
 
 
 class WakeIn(NamedTuple):
@@ -127,6 +145,8 @@ Output = (
     | NotifyWounded
     | AskToYield
     | SendProbe
+    | OfferLocks
+    | FetchLocks
     | WakeIn
     | RaftReady
     | StartedServing

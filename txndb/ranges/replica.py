@@ -37,12 +37,13 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import node_of
-from txndb.ranges.handover import decode_handover
+from txndb.ranges.handover import HANDOVER_LOCKS_MAX, decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
 from txndb.ranges.outputs import (
     Collected,
     ComputeChecksum,
     DescriptorChanged,
+    FetchLocks,
     MergeApplied,
     NeedsSnapshot,
     Outbox,
@@ -151,6 +152,8 @@ class NodeResources:
 
 class Replica:
     """One replica of one range on this node."""
+
+    handover_locks_max = HANDOVER_LOCKS_MAX
 
     def __init__(
         self,
@@ -299,8 +302,8 @@ class Replica:
 
     def step(self, message: AnyMessage) -> None:
         """Pass a message from another replica to Raft. If it transfers the lease, keep the locks that come with it."""
-        if isinstance(message, TimeoutNow) and message.payload:
-            self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
+        if isinstance(message, TimeoutNow) and message.payload and message.term >= self.raft.term:
+            self._receive_handover(message)
         self.raft.step(message, self._clock.source.monotonic_us())
         self.out.append(RAFT_READY)
         if self.leaseholder is not None and not self._stop_if_deposed(self.leaseholder):
@@ -321,6 +324,13 @@ class Replica:
         if not leaseholder.frozen:  # A frozen leaseholder has transferred its lease.
             self._room.leases_lost += 1
         leaseholder.stop()
+
+    def _receive_handover(self, message: TimeoutNow) -> None:
+        term = message.term + 1  # It is valid in that term only.
+        if self.handover is None or self.handover.term != term:
+            self.handover = handover = decode_handover(message.payload, term)
+            if handover is not None and handover.is_arriving:
+                self.out.append(FetchLocks(node_of(message.sender), handover))
 
     def wake(self) -> None:
         """Unquiesce the group, because a request needs its leader or the leader's node is thought dead (L3)."""
@@ -386,6 +396,8 @@ class Replica:
 
         Call this before applying the entries of the same `Ready`.
         """
+        if self.handover is not None and self.handover.table is not None and self.handover.term < soft.term:
+            self.handover = None  # It is obsolete, and large.
         leaseholder = self.leaseholder
         # The replica may have lost its leadership, or its state, while this was made durable.
         leads = soft.role is self.raft.role is Role.LEADER and soft.term == self.raft.term
@@ -485,14 +497,16 @@ class Replica:
             self.out.append(RAFT_READY)  # the group has unquiesced in any case
 
     def _handover_payload(self) -> bytes:
-        return self.leaseholder.freeze() if self.leaseholder is not None else b""
+        return self.leaseholder.freeze(self.handover_locks_max) if self.leaseholder is not None else b""
 
     def _on_transfer(self, leaseholder: Leaseholder, request: api.TransferLease) -> api.Response:
         state = leaseholder.state
         target = state.descriptor.replica_on(request.target)
         if target is None or target == self.replica_id or target not in self.raft.config.voters:
             return api.Ok()
-        self.raft.transfer(target, self._clock.source.monotonic_us(), leaseholder.freeze)
+        if self.handover is not None and self.handover.is_arriving:
+            return api.Ok()  # The locks that are on their way would be lost. The sender asks again.
+        self.raft.transfer(target, self._clock.source.monotonic_us(), self._handover_payload)
         self.out.append(RAFT_READY)
         return api.Ok()
 

@@ -160,3 +160,5 @@ class Since:
 
     FALLING_CLOCK_BOUND: Final = 15
     """Members lower the clock error bound, and number its changes (rule A4)."""
+    HANDOVER_IN_PIECES: Final = 15
+    """A new leader fetches a large lock table from its predecessor (rule L4)."""

@@ -38,6 +38,10 @@ class Gateway(Protocol):
         """The cluster version in effect: the newest one whose messages all nodes understand."""
 
     @property
+    def outcome_ttl_us(self) -> int:
+        """How long ranges keep the outcome of a transaction (rule M6)."""
+
+    @property
     def contention(self) -> ContentionLog:
         """The node's record of recent lock waits and aborts."""
 

@@ -20,7 +20,7 @@ from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
-from txndb.resources.limits import RANGE_BYTES_SPLIT, NodeLimits
+from txndb.resources.limits import OUTCOME_TTL_US, RANGE_BYTES_SPLIT, NodeLimits
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
@@ -197,6 +197,7 @@ class FakeGateway:
         self.limits = NodeLimits(lock_wait_us=0)
         self.memory = MemoryBudget(self.limits)
         self.incarnation = 1
+        self.outcome_ttl_us = OUTCOME_TTL_US
         self.time = ManualClock()
         self.clock = Clock(self.time)
         self.holders = Leaseholders(list(ranges) or [descriptor(1, b"a", b"m"), descriptor(2, b"m", b"z")])

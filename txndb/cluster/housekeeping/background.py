@@ -289,7 +289,9 @@ class BackgroundTasks:
     # -- draining ------------------------------------------------------------------------------------------
 
     async def hand_over_leases(self) -> None:
-        """Transfer each lease to a live replica, and wait until all have moved or the time limit has passed."""
+        """Transfer each lease to a live replica, and wait until all have moved with their locks, or until the time
+        limit has passed.
+        """
         node = self._node
         deadline_us = node.env.time.monotonic_us() + LEASES_HANDOVER_US
         while node.env.time.monotonic_us() < deadline_us:
@@ -299,7 +301,8 @@ class BackgroundTasks:
                 for member, report in self._placement.store_pool.reports.items()
                 if not report.available
             }
-            if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unavailable):
+            targets = (self._clock_watch.serving or node.live_peers).keys() - unavailable
+            if not self._transfer_all(targets) and not node.handovers.are_pending:
                 return
             await asyncio.sleep(TICK_S)
 

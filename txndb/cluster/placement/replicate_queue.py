@@ -24,10 +24,11 @@ from txndb.cluster.placement.allocator import (
     views_of,
 )
 from txndb.cluster.placement.disks import DiskUse
+from txndb.cluster.placement.setbacks import Setbacks
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
-from txndb.cluster.wire.messages import Descriptors
+from txndb.cluster.wire.messages import Descriptors, Member
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import Config
@@ -42,13 +43,6 @@ BALANCE_EVERY_US: Final = 900_000
 """The pause between changes for balance, so that the reports reflect one before the next is chosen."""
 SEQUENCES_SPARED: Final = 1_000
 """How many of a range's finite supply of replica ids are reserved for necessary changes, not rebalancing or merges."""
-FAILURE_BACKOFF_US: Final = 250_000
-DOUBLINGS_MAX: Final = 14
-"""The most times that the pause doubles before a node that failed as a learner is chosen again.
-
-Each learner uses up a replica id. So a node that keeps failing, perhaps because the snapshot fills its disk, is skipped
-for up to about an hour, or until it is restarted.
-"""
 REMINDER_DELAYS_US: Final = (5_000_000, 15_000_000, 45_000_000)
 """A node is told of its replica's removal again after these times, because such messages are not acknowledged."""
 
@@ -68,8 +62,7 @@ class ReplicateQueue:
         """
         self.changed_count = 0
         self._last_change_end_us = 0
-        self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
-        """By node and incarnation: how many learners failed in a row, and until when it gets no new one."""
+        self._setbacks = Setbacks()
         self._reminders: list[tuple[int, RangeId, NodeId]] = []
         """A heap of the times at which to send a range's descriptor to a node that was removed from it."""
 
@@ -89,12 +82,14 @@ class ReplicateQueue:
         others.
         """
         views = self._store_pool.views()
-        for process, (_, until_us) in self._failures.items():
-            if until_us > self._node.env.time.monotonic_us() and process == self._process_of(process[0]):
-                views[process[0]].is_eligible = False
+        now_us = self._node.env.time.monotonic_us()
+        self._setbacks.observe(self._node.all_members(), now_us)
+        for node in self._setbacks.skipped(now_us) & views.keys():
+            views[node].is_eligible = False
+        unreliable = self._setbacks.skipped(now_us, ids_are_short=True)
         # Each leader lists the nodes starting at its own id, so that leaders break ties differently.
         ring = sorted(views.values(), key=lambda view: view.node < self._node.node)
-        choices: dict[tuple[tuple[NodeId, ...], Zone, int], ReplicaChange | None] = {}
+        choices: dict[tuple[tuple[NodeId, ...], Zone, int, bool], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
             holder = replica.leaseholder
@@ -108,10 +103,12 @@ class ReplicateQueue:
                 continue
             nodes = descriptor.nodes()
             range_bytes = _rounded_size(replica)
-            situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes)
+            ids_are_short = SEQUENCE_MAX - descriptor.next_sequence < SEQUENCES_SPARED
+            situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short)
             if situation not in choices:
+                excluded = {*nodes, *unreliable} if ids_are_short else nodes
                 choices[situation] = self._choose(
-                    descriptor, views, [view for view in ring if view.node not in nodes], range_bytes
+                    descriptor, views, [view for view in ring if view.node not in excluded], range_bytes
                 )
             if change := self._pinned_change(descriptor, views, choices[situation]):
                 due.append((_urgency(descriptor, change, views), replica, change))
@@ -173,6 +170,8 @@ class ReplicateQueue:
         descriptor = replica.state.descriptor
         self.changing[descriptor.range_id] = replica
         if change.add:
+            if change.reason is Reason.REPAIR and (dead := self._member(change.remove)) is not None:
+                self._setbacks.on_lost_voter(dead, self._node.env.time.monotonic_us())
             self._propose(
                 replica,
                 Config(
@@ -207,25 +206,24 @@ class ReplicateQueue:
         received_bytes = min(range_bytes, view.disk.stored_bytes)
         view.disk = DiskUse(view.disk.stored_bytes - received_bytes, view.disk.free_bytes + received_bytes)
         change = self._pinned_change(descriptor, views, self._choose(descriptor, views, [view], range_bytes))
+        now_us = self._node.env.time.monotonic_us()
+        self._setbacks.observe(self._node.all_members(), now_us)
+        unproven = self._setbacks.unproven(now_us).intersection(descriptor.nodes())
+        if unproven and (change is None or change.add != view.node):
+            # A voter that may be back only until its next crash does not call off its replacement.
+            for voter in views_of(sorted(unproven), views):
+                voter.dead = True
+            change = self._choose(descriptor, views, [view], range_bytes)
         if change is None or change.add != view.node:
-            if (
-                self._propose(replica, Config(descriptor.config.voters))
-                and view.live
-                and not view.is_eligible
-            ):
-                self._back_off(self._process_of(view.node))
+            is_dropped = self._propose(replica, Config(descriptor.config.voters))
+            if is_dropped and not view.is_eligible and (member := self._member(view.node)) is not None:
+                self._setbacks.on_failed_learner(member, now_us)
         elif replica.raft.may_promote(learner):
-            self._failures.pop(self._process_of(view.node), None)
+            self._setbacks.on_promotion(view.node)
             self._change_voters(replica, change, (learner,))
 
-    def _process_of(self, node: NodeId) -> tuple[NodeId, int]:
-        return node, next(
-            (member.incarnation for member in self._node.all_members() if member.node == node), 0
-        )
-
-    def _back_off(self, process: tuple[NodeId, int]) -> None:
-        count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
-        self._failures[process] = count, self._node.env.time.monotonic_us() + (FAILURE_BACKOFF_US << count)
+    def _member(self, node: NodeId) -> Member | None:
+        return self._node.other_members().get(node)
 
     def _change_voters(self, replica: Replica, change: ReplicaChange, added: tuple[ReplicaId, ...]) -> None:
         old = replica.raft.config.voters

@@ -23,7 +23,7 @@ from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.handover import encode_handover
+from txndb.ranges.handover import HANDOVER_LOCKS_MAX, cut_into_pieces, encode_announcement, encode_handover
 from txndb.ranges.leaseholder import commits, liveness, splits, takeover
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
@@ -38,7 +38,7 @@ from txndb.ranges.leaseholder.timestamps import CLOCK_POLL_US, CLOCK_WAIT_MAX_US
 from txndb.ranges.leaseholder.waits import LEASE_POLL_US, Parked, Waits
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.meter import Meter
-from txndb.ranges.outputs import Handle, Handover, Outbox, SendResponse, WakeIn
+from txndb.ranges.outputs import Handle, Handover, OfferLocks, Outbox, SendResponse, WakeIn
 from txndb.ranges.pacing import ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
@@ -152,12 +152,16 @@ class Leaseholder:
         """
         if self.serving:
             return True
+        if handover is not None and handover.is_arriving:
+            return False  # The caller tries again when the last piece has arrived.
         wait_us = self._serving_delay_us()
         if wait_us > 0:
             self._out.append(WakeIn(wait_us))
             return False
         if handover is not None and handover.fits(self.state.descriptor):
             self._timestamps.record_read(handover.read_ts)
+            if handover.table is not None:
+                self.locks.take_over(handover.table)
             takeover.restore_locks(self.state, self.locks, self._commit_wait, handover.entries)
         else:
             takeover.restore_locks(self.state, self.locks, self._commit_wait, handed=[])
@@ -174,14 +178,22 @@ class Leaseholder:
         wait_us = self._timestamps.wait_us_until_past(self.state.max_applied_ts)
         return min(wait_us, CLOCK_WAIT_MAX_US)
 
-    def freeze(self) -> bytes:
-        """Stop serving for a lease transfer, and return the encoded locks and `read_ts` for the next leader (L4)."""
+    def freeze(self, locks_max: int = HANDOVER_LOCKS_MAX) -> bytes:
+        """Stop serving for a lease transfer, and return the encoded locks and `read_ts` for the next leader (L4).
+
+        More than `locks_max` locks are only announced, and offered in pieces.
+        """
         if self.phase is not Phase.SERVING:
             return b""
         self._enter(Phase.FROZEN)
         descriptor = self.state.descriptor
         entries = list(self.locks.entries.values())
-        return encode_handover(descriptor.generation, self.read_ts, entries, descriptor.end)
+        if payload := encode_handover(
+            descriptor.generation, self.read_ts, entries, descriptor.end, locks_max
+        ):
+            return payload
+        self._out.append(OfferLocks(self.term + 1, cut_into_pieces(entries, locks_max)))
+        return encode_announcement(descriptor.generation, self.read_ts, descriptor.end)
 
     def stop(self) -> None:
         """End the term, and answer every waiting request (L4). Proposed commands may still commit."""

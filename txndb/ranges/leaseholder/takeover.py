@@ -16,7 +16,7 @@ from txndb.ranges.state import RangeState
 def restore_locks(
     state: RangeState, locks: LockTable, commit_wait: CommitWait, handed: list[LockEntry]
 ) -> None:
-    """Fill an empty lock table from the prepare records, and from the entries that were handed over."""
+    """Fill a new lock table from the prepare records, and from the entries that were handed over."""
     _lock_prepared_writes(state, locks, skip={entry.attempt for entry in handed})
     for entry in handed:
         _adopt(state, locks, commit_wait, entry)
@@ -47,7 +47,7 @@ def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: 
         # The attempt has an outcome by now, or its proposal was lost. Only a successor still needs its locks.
         if entry.successor is not None:
             locks.adopt(entry)
-            locks.release(entry)
+        locks.release(entry)
         return
     locks.adopt(entry)
     if entry.state is EntryState.COMMITTING:

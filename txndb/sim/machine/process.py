@@ -42,11 +42,13 @@ _SHORT_LIMITS: Final = NodeLimits(
 
 
 class PagingReplica(WatchedReplica):
-    """A replica that serves scans in pages of a few rows, so that small tables exercise paging."""
+    """A replica that serves scans in pages of a few rows and hands over a few locks at a time, so that small tables
+    exercise both.
+    """
 
     def __init__(self, page_rows: int, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._page_rows = page_rows
+        self._page_rows = self.handover_locks_max = page_rows
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         if isinstance(request, api.Scan | api.SnapshotScan):

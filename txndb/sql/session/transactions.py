@@ -19,7 +19,7 @@ from functools import partial
 from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
-from txndb.errors import InternalError, OverloadedError, RetryError, TxndbError
+from txndb.errors import InternalError, OverloadedError, RetryError, TransactionTooLongError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
@@ -365,6 +365,8 @@ class Transactions:
                     self.context.label_locks(block, self.autocommit_text)
             try:
                 return await attempt(block)
+            except TransactionTooLongError:
+                raise
             except RetryError as error:
                 deadline.check_deadline(error)
                 await mark.undo()

@@ -22,12 +22,12 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TxndbError
-from txndb.primitives.ids import Timestamp, attempt_start, make_timestamp
+from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError
+from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.releases.versions import Since
-from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
+from txndb.resources.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US, OUTCOME_TTLS_MAX
 from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
@@ -45,7 +45,7 @@ from txndb.txn.reads import optimistic_scan
 from txndb.txn.state import CommitProtocol, Phase
 
 RENEWED_AFTER_US = OUTCOME_TTL_US // 10
-"""A large transaction that is older than this commits under a new attempt id."""
+"""A transaction that is older than this, or than half the TTL of outcomes, commits under a new attempt id."""
 
 _without_token = itemgetter(0, 1)
 
@@ -158,7 +158,6 @@ class Committer:
             if self._write_set.is_small and self._gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
                 await self._defer_locks()
             else:
-                await self._renew_if_old()
                 await self._take_locks()
             try:
                 outcome = await self._run_protocol()
@@ -230,15 +229,20 @@ class Committer:
         await self._take_locks()
         return await self._run_protocol()
 
-    async def _renew_if_old(self) -> None:
-        """Continue under a new attempt id if the transaction has run for long.
+    async def _renew(self, age_us: int) -> None:
+        """Continue under a new attempt id, or fail if the transaction has exceeded the limit on its duration.
 
-        A range in which it has no lock yet, such as that of an index, would soon refuse it as too old (rule M6). The
+        A range in which it took its first lock late, or has none yet, would refuse the old id as too old (rule M6). The
         old attempt has sent no request that could commit it, so it needs no outcome.
         """
         gateway = self._gateway
-        age = gateway.clock.now() - attempt_start(self._attempt.meta.attempt)
-        if age > make_timestamp(RENEWED_AFTER_US) and gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
+        if age_us > OUTCOME_TTLS_MAX * gateway.outcome_ttl_us:
+            raise TransactionTooLongError(
+                "could not serialize access: the transaction has run for too long to commit",
+                detail=f"Reason: {api.OUTLIVED_RETENTION}.",
+                hint="Divide the work into shorter transactions.",
+            )
+        if gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
             # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
             self._continue_as(await self._name_successor())
 
@@ -260,7 +264,12 @@ class Committer:
 
     async def _run_protocol(self) -> api.Outcome:
         """Run the cheapest protocol that the attempt allows."""
-        candidate_ts = _candidate_timestamp(self._gateway, self._attempt)
+        gateway = self._gateway
+        candidate_ts = _candidate_timestamp(gateway, self._attempt)
+        age_us = physical_us(candidate_ts) - physical_us(attempt_start(self._attempt.meta.attempt))
+        if age_us > RENEWED_AFTER_US or 2 * age_us > gateway.outcome_ttl_us:
+            await self._renew(age_us)
+            candidate_ts = _candidate_timestamp(gateway, self._attempt)
         # A leaseholder checks this too, but might first wait for the timestamp with the locks held (T2).
         self._attempt.check_catalog_lease(candidate_ts)
         if (descriptor := await self._range_for_one_phase()) is not None:

@@ -37,10 +37,12 @@ from txndb.ranges.outputs import (
     Collected,
     ComputeChecksum,
     DescriptorChanged,
+    FetchLocks,
     Handle,
     MergeApplied,
     NeedsSnapshot,
     NotifyWounded,
+    OfferLocks,
     Output,
     RaftReady,
     SendProbe,
@@ -153,6 +155,8 @@ class Store:
             NotifyWounded: self._notify_wounded,
             AskToYield: self._ask_to_yield,
             SendProbe: self._send_probe,
+            OfferLocks: self._offer_locks,
+            FetchLocks: self._fetch_locks,
             WakeIn: self._wake_in,
             RaftReady: self.flush_loop.mark,
             StartedServing: self._on_serving,
@@ -285,6 +289,12 @@ class Store:
 
     def _send_probe(self, slot: Slot, output: SendProbe) -> None:
         self._owner.send_probe(output.probe)
+
+    def _offer_locks(self, slot: Slot, output: OfferLocks) -> None:
+        self._owner.offer_locks(slot.replica, output)
+
+    def _fetch_locks(self, slot: Slot, output: FetchLocks) -> None:
+        self._owner.fetch_locks(slot.replica, output)
 
     def _wake_in(self, slot: Slot, output: WakeIn) -> None:
         """Handle a replica's request to be woken after a delay.

@@ -12,6 +12,7 @@ from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry
+from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect
 
@@ -36,6 +37,12 @@ class StoreNode(Protocol):
 
     def send_probe(self, probe: api.Probe) -> None:
         """Send a probe for deadlocks to its target's gateway."""
+
+    def offer_locks(self, replica: Replica, offer: OfferLocks) -> None:
+        """Keep a large lock table for the replica's successor as leader."""
+
+    def fetch_locks(self, replica: Replica, wanted: FetchLocks) -> None:
+        """Fetch a large lock table from the replica's predecessor as leader."""
 
     def on_serving(self, replica: Replica) -> None:
         """A replica became a serving leaseholder."""
