@@ -4,6 +4,7 @@ import pytest
 
 from txndb.errors import TxndbError
 from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
+from txndb.memory.shortage import Readiness
 from txndb.resources.limits import NodeLimits
 
 MB = 1024 * 1024
@@ -44,3 +45,43 @@ def test_memory_budget_refuses_the_largest_consumer_first_and_lets_others_exceed
     small.pin(1000)
     large.close()
     medium.pin(70 * MB)
+
+
+class _Session:
+    def __init__(self, process_id: int, readiness: Readiness = Readiness.ABLE) -> None:
+        self.role_id = process_id
+        self.owners = lambda: (process_id,)
+        self.readiness = lambda: readiness
+        self.codes: list[str] = []
+
+    def give_way(self, error: TxndbError, held: object) -> None:
+        self.codes.append(error.code)
+
+
+def test_holder_with_a_sealed_commit_is_not_disturbed() -> None:
+    budget = MemoryBudget(working_bytes=80 * MB)
+    budget.holders = [sealed := _Session(1, Readiness.UNABLE), _Session(2)]
+    budget.open(MemoryKind.SETTINGS, 1).pin(70 * MB)
+    budget.open(MemoryKind.QUERY, 2).pin(20 * MB)
+    budget.relieve()
+    assert not sealed.codes
+
+
+def test_spillable_memory_that_has_not_spilled_counts_like_pinned_memory() -> None:
+    budget = MemoryBudget(working_bytes=80 * MB)
+    budget.holders = [idle := _Session(1), _Session(2)]
+    budget.open(MemoryKind.QUERY, 1).resize(100 * MB)
+    _assert_refused(budget.open(MemoryKind.RESULT, 1), 1000)
+    budget.open(MemoryKind.QUERY, 2).pin(10 * MB)
+    assert idle.codes == ["53200"]
+
+
+def test_largest_holder_of_scratch_space_gives_way_to_stored_data_if_that_is_enough() -> None:
+    budget = MemoryBudget()
+    budget.holders = [large := _Session(1), small := _Session(2)]
+    for process_id, size in ((1, 900), (2, 100)):
+        budget.open_scratch(process_id).write_now(bytes(size))
+    budget.relieve_disk(1001)
+    assert not large.codes
+    budget.relieve_disk(500)
+    assert (large.codes, small.codes) == (["53100"], [])

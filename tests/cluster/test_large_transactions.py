@@ -274,7 +274,7 @@ def test_rollback_deletes_the_spill_file_of_deferred_constraint_checks(monkeypat
 
     world = small_world()
     world.at(1, "CREATE TABLE child (k int REFERENCES t INITIALLY DEFERRED)")
-    monkeypatch.setattr(world.node(2).memory, "open_scratch", open_scratch)
+    monkeypatch.setattr(world.node(2).memory, "_open_scratch", open_scratch)
     connection = world.connect(2)
     world.execute(connection, "BEGIN", *["INSERT INTO child SELECT k FROM t"] * 2, *later, "ROLLBACK")
     assert files

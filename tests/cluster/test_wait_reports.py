@@ -36,7 +36,7 @@ def listening(world: LeaseWorld, node: int) -> tuple[SimConnection, list[Notice]
     notices: list[Notice] = []
 
     async def attach(session: Session) -> None:
-        session.attach(Connection(), lambda: None, notices.append)
+        session.attach(Connection(), lambda error: None, notices.append, lambda name: None)
 
     connection = world.connect(node)
     world.run(connection.run(attach))

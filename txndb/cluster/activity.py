@@ -16,7 +16,7 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import TxndbError, UnavailableError, log_if_internal
-from txndb.memory.budget import Owner
+from txndb.memory.shortage import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks

@@ -28,6 +28,7 @@ from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
+from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.adoption import JobAdopter
 from txndb.sql.backup.archive import Location
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
@@ -61,6 +62,8 @@ RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
 """The most chunks of 2,000 keys of dropped tables to delete per round. That is about ten seconds of work a minute."""
 READ_RETRY_S = 0.05
+DATA_ROOM_BYTES = 3 * LOG_ROOM_BYTES_MIN // 2
+"""With less free space than this, holders of temporary files give way before the node has to refuse new data."""
 
 
 class SqlNode:
@@ -268,7 +271,8 @@ class SqlNode:
     def on_time(self) -> None:
         """Run the SQL layer's periodic work. Called about once a second."""
         self.leases.on_time()
-        self._node.memory.release_values()
+        self._node.memory.relieve()
+        self._node.memory.relieve_disk(DATA_ROOM_BYTES - self._node.store.capacity.free_bytes)
         self.notifier.on_time(self._detector.probed)
         self.activity_collector.on_time()
         self.tracer.on_time()

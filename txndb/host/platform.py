@@ -101,6 +101,13 @@ def flush_drive_cache(directory: str) -> None:
         sync_directory(directory)
 
 
+def punch_hole(descriptor: int, offset: int, size: int) -> None:
+    """Give the space of a part of a file back to the file system, if the platform and the file system can do that."""
+    if sys.platform == "linux":
+        keep_size_and_punch_hole = 0x01 | 0x02
+        _libc().fallocate(descriptor, keep_size_and_punch_hole, ctypes.c_int64(offset), ctypes.c_int64(size))
+
+
 def raise_open_files_limit(wanted: int) -> int:
     """Raise this process's limit on open files to `wanted` or as far as allowed, and return at most `wanted`."""
     import resource

@@ -9,30 +9,36 @@ its decisions are deterministic. It distinguishes two sorts of memory:
 Invariants:
 1. Holders are told to spill once half of the working memory is in use, so the other half is left for pinned memory.
    DuckDB manages its own share, which is deducted first.
-2. When the working memory is exhausted, the owner with the most pinned memory is refused first. The others may overdraw
-   the budget by an eighth, because that owner needs time to release its memory, or may be idle.
+2. When the working memory or the scratch space is exhausted, the largest holder of the role that holds the most gives
+   way (`shortage`). Others may overdraw the budget meanwhile, because that holder needs time to release its memory.
 3. An owner with little pinned memory is never refused, so that an operator can still inspect and end sessions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from enum import StrEnum
 from sys import getrefcount
 from typing import Final, NamedTuple, Protocol
 
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import DiskFullError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.shortage import SCRATCH, Claim, Holder, Owner, claims_of, judge
 from txndb.resources.limits import WORKING_MEMORY_BYTES, NodeLimits
 
 SMALL_BYTES: Final = 256 * 1024
 """A shortage on the node neither spills nor refuses a holder of less than this, which would free too little."""
 OVERDRAFT_DIVISOR: Final = 8
+"""The budget may be overdrawn by this part, while the holder on which the shortage falls cannot give way."""
+LEAVING_DIVISOR: Final = 2
+"""The budget may be overdrawn by this part in all, including the memory of holders that are giving way."""
+SPILL_SLACK_DIVISOR: Final = 4
+"""Spillable memory may exceed its half of the budget by this part while it is being written. Any more is stuck, as in
+many idle cursors that are each too small to spill, and counts like pinned memory.
+"""
 _UNUSED_REFERENCES: Final = 2
 """The budget's own reference to a value, and the argument of `getrefcount`."""
-
-Owner = bytes | int | None
-"""A transaction's attempt id, a session's process id, or None for the node's own work."""
 
 
 class MemoryKind(StrEnum):
@@ -45,6 +51,14 @@ class MemoryKind(StrEnum):
     VALUE = "value"
     DUCKDB = "duckdb"
     RECENT_CHANGES = "recent changes"
+    NOTICES = "notices"
+    PREPARED_STATEMENTS = "prepared statements"
+    SETTINGS = "settings"
+    SAVEPOINTS = "savepoints"
+    NOTIFICATIONS = "notifications"
+    ADVISORY_LOCKS = "advisory locks"
+    DEFINITIONS = "definitions"
+    NETWORK = "network buffers"
 
 
 class MemoryPlan(NamedTuple):
@@ -81,8 +95,11 @@ class Scratch(Protocol):
     async def read(self, offset: int, size: int) -> bytes:
         """Read data that was written earlier."""
 
-    def write_now(self, data: bytes) -> int:
-        """Like `write`, but block the event loop until the operating system has taken the data."""
+    def write_now(self, data: bytes, *, from_reserve: bool = False) -> int:
+        """Like `write`, but block the event loop until the operating system has taken the data.
+
+        `from_reserve` permits a little more space, because another holder is about to free some.
+        """
 
     def read_now(self, offset: int, size: int) -> bytes:
         """Like `read`, but block the event loop."""
@@ -103,7 +120,7 @@ class MemoryScratch:
     async def read(self, offset: int, size: int) -> bytes:
         return self.read_now(offset, size)
 
-    def write_now(self, data: bytes) -> int:
+    def write_now(self, data: bytes, *, from_reserve: bool = False) -> int:
         offset = len(self.content)
         self.content += data
         return offset
@@ -114,6 +131,47 @@ class MemoryScratch:
 
     def close(self) -> None:
         self.content.clear()
+
+
+class CountedScratch:
+    """A `Scratch` whose space counts for its owner. If the disk is full, a larger holder gives way first."""
+
+    def __init__(self, budget: MemoryBudget, owner: Owner, file: Scratch) -> None:
+        self._budget = budget
+        self._file = file
+        self.owner = owner
+        self.bytes = 0
+        self.read = file.read
+        self.read_now = file.read_now
+
+    async def write(self, data: bytes) -> int:
+        self._count(len(data))
+        try:
+            return await self._file.write(data)
+        except DiskFullError:
+            if not self._budget.make_scratch_room(self.owner):
+                raise
+        return self._file.write_now(data, from_reserve=True)
+
+    def write_now(self, data: bytes, *, from_reserve: bool = False) -> int:
+        self._count(len(data))
+        try:
+            return self._file.write_now(data)
+        except DiskFullError:
+            if not self._budget.make_scratch_room(self.owner):
+                raise
+        return self._file.write_now(data, from_reserve=True)
+
+    def _count(self, growth: int) -> None:
+        self.bytes += growth
+        by_owner = self._budget.scratch_bytes
+        by_owner[self.owner] += growth
+        if not by_owner[self.owner]:
+            del by_owner[self.owner]
+
+    def close(self) -> None:
+        self._count(-self.bytes)
+        self._file.close()
 
 
 class MemoryBudget:
@@ -143,8 +201,9 @@ class MemoryBudget:
         """The reservations that hold any memory."""
         self._values: dict[int, tuple[object, Reservation]] = {}
         self.refusals = 0
-        self.interrupt: Callable[[Owner, TxndbError], bool] = lambda owner, error: False
-        """Fails an owner's running statement, and returns whether there was one that was not already failing."""
+        self.scratch_bytes = Counter[Owner]()
+        self.holders: Iterable[Holder] = ()
+        """The node's sessions."""
 
     def metrics(self) -> dict[str, float]:
         return {
@@ -155,10 +214,10 @@ class MemoryBudget:
             "txndb_memory_refusals_total": self.refusals,
         }
 
-    def open_scratch(self) -> Scratch:
+    def open_scratch(self, owner: Owner = None) -> Scratch:
         """Open a temporary file."""
         self.spills += 1
-        return self._open_scratch()
+        return CountedScratch(self, owner, self._open_scratch())
 
     @property
     def bytes(self) -> int:
@@ -180,6 +239,11 @@ class MemoryBudget:
             reservation.pin(size)
             self._values[id(value)] = value, reservation
 
+    def untrack(self, value: object) -> None:
+        """Stop counting a value, because the caller counts it from now on."""
+        if (tracked := self._values.pop(id(value), None)) is not None:
+            tracked[1].close()
+
     def release_values(self) -> None:
         """Free the tracked values that are no longer in use."""
         for identity in reversed(list(self._values)):  # A later value may contain an earlier one.
@@ -190,29 +254,86 @@ class MemoryBudget:
         """Raise 53200 unless `owner` may pin `more_bytes` in addition to what it holds."""
         if self._values:
             self.release_values()
-        needed = min(self.spillable_bytes, self.spill_above_bytes) + self.pinned_bytes + more_bytes
-        if needed <= self.working_bytes:
+        missing_bytes = self._missing_bytes() + more_bytes
+        if missing_bytes <= 0:
             return
-        pinned = {owner: more_bytes}
-        for reservation in list(self.reservations):  # A finalizer may close one meanwhile.
-            pinned[reservation.owner] = pinned.get(reservation.owner, 0) + reservation.pinned_bytes
-        if pinned[owner] < SMALL_BYTES:
+        usage = self._usage()
+        if usage[owner].total() + more_bytes < SMALL_BYTES:
             return
-        largest = max(pinned, key=pinned.__getitem__)
-        if largest != owner:
-            self.refusals += self.interrupt(largest, self._refusal(pinned[largest]))
-        if largest == owner or needed > self.working_bytes + self.working_bytes // OVERDRAFT_DIVISOR:
+        usage[owner][MemoryKind.VALUE] += more_bytes
+        claims = claims_of(usage, self.holders)
+        verdict = judge(claims.values(), missing_bytes, claims[owner])
+        if (
+            verdict.falls_on_asker
+            or verdict.missing_bytes > self.working_bytes // OVERDRAFT_DIVISOR
+            or missing_bytes > self.working_bytes // LEAVING_DIVISOR
+        ):
             self.refusals += 1
-            raise self._refusal(pinned[owner])
+            raise self._refusal(claims[owner])
+        self._displace(verdict.victims, self._refusal)
 
-    def _refusal(self, size: int) -> TxndbError:
+    def relieve(self) -> None:
+        """Make the largest holders give way if the budget is overdrawn."""
+        self.release_values()
+        if (missing_bytes := self._missing_bytes()) > 0:
+            victims = judge(claims_of(self._usage(), self.holders).values(), missing_bytes).victims
+            self._displace([claim for claim in victims if claim.bytes >= SMALL_BYTES], self._refusal)
+
+    def _missing_bytes(self) -> int:
+        """Return by how much the budget is overdrawn, which is negative if there is room."""
+        if self.spillable_bytes <= self.spill_above_bytes:
+            return self.spillable_bytes + self.pinned_bytes - self.working_bytes
+        return self.spill_above_bytes + self._stuck_bytes() + self.pinned_bytes - self.working_bytes
+
+    def _stuck_bytes(self) -> int:
+        slack_bytes = self.working_bytes // SPILL_SLACK_DIVISOR
+        return max(0, self.spillable_bytes - self.spill_above_bytes - slack_bytes)
+
+    def _usage(self) -> defaultdict[Owner, Counter[str]]:
+        """Return the memory that each owner holds, and that will not spill."""
+        is_stuck = self._stuck_bytes() > 0
+        usage = defaultdict[Owner, Counter[str]](Counter)
+        for reservation in list(self.reservations):  # A finalizer may close one meanwhile.
+            if size := reservation.pinned_bytes + reservation.spillable_bytes * is_stuck:
+                usage[reservation.owner][reservation.kind] += size
+        return usage
+
+    def _displace(self, victims: list[Claim], error_for: Callable[[Claim], TxndbError]) -> None:
+        for claim in victims:
+            assert claim.holder is not None
+            self.refusals += 1
+            claim.holder.give_way(error_for(claim), claim.held)
+
+    def _refusal(self, claim: Claim) -> TxndbError:
         return sql_error(
             SqlState.OUT_OF_MEMORY,
             "out of memory",
-            detail=f"{size} bytes cannot be moved to disk. "
+            detail=f"{claim.bytes} bytes cannot be moved to disk. "
             f"The node has {self.working_bytes} bytes for all statements and transactions.",
             hint="Use smaller values, or start the node with more --memory.",
         )
+
+    def make_scratch_room(self, owner: Owner) -> bool:
+        """Make a larger holder than `owner` give up its scratch space. Return whether any is about to become free."""
+        claims = self._scratch_claims()
+        verdict = judge(claims.values(), 1, claims.get(owner))
+        self._displace(verdict.victims, _scratch_refusal)
+        return verdict.missing_bytes <= 0
+
+    def relieve_disk(self, missing_bytes: int) -> None:
+        """Make the largest holders of scratch space give way, if that frees the space that stored data needs."""
+        if 0 < missing_bytes <= self.scratch_bytes.total():
+            self._displace(judge(self._scratch_claims().values(), missing_bytes).victims, _scratch_refusal)
+
+    def _scratch_claims(self) -> dict[Owner, Claim]:
+        usage = {owner: {SCRATCH: size} for owner, size in self.scratch_bytes.copy().items()}
+        return claims_of(usage, self.holders)
+
+
+def _scratch_refusal(claim: Claim) -> TxndbError:
+    return DiskFullError(
+        "no disk space is left for temporary files", detail=f"The session uses {claim.bytes} bytes of them."
+    )
 
 
 class Reservation:
@@ -243,12 +364,15 @@ class Reservation:
             return True
         return size >= SMALL_BYTES and budget.bytes > budget.spill_above_bytes
 
-    def pin(self, size: int) -> None:
-        """Set the size of the memory that cannot spill. Growth may raise 53200, which leaves the size as it was."""
+    def pin(self, size: int, *, may_refuse: bool = True) -> None:
+        """Set the size of the memory that cannot spill. Growth may raise 53200, which leaves the size as it was.
+
+        Without `may_refuse`, a shortage is left to the next request or to `MemoryBudget.relieve`.
+        """
         growth = size - self.pinned_bytes
-        if growth > 0:
+        if growth > 0 and may_refuse:
             self.budget.admit(self.owner, growth)
-        self.pinned_bytes = size
+        self.pinned_bytes += growth  # A finalizer may have released a part meanwhile.
         self.budget.pinned_bytes += growth
         self._record(growth)
 

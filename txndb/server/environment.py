@@ -28,7 +28,7 @@ from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
-from txndb.server.disk.scratch import FileScratch
+from txndb.server.disk.scratch import ScratchSpace
 from txndb.server.duck_worker import LIBRARIES, DuckWorker
 from txndb.server.logs import one_line
 from txndb.server.outgoing import TcpSocket
@@ -121,7 +121,7 @@ class RealEnvironment:
         self.transport = transport
         self.log_io: IoExecutor = self._workers[0]
         self.engine_io: IoExecutor = self._workers[1]
-        self._scratch_io: ThreadIo | None = None
+        self._scratch: ScratchSpace | None = None
         self.rand: Rand = SystemRandom()
         self._data = data
         self._event = event
@@ -144,10 +144,11 @@ class RealEnvironment:
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file for spilling. The first call starts the I/O thread that all such files share."""
-        if self._scratch_io is None:
-            self._scratch_io = ThreadIo("txndb-scratch")
-            self._workers += (self._scratch_io,)
-        return FileScratch(None if self._data is None else str(self._data.path), self._scratch_io)
+        if self._scratch is None:
+            worker = ThreadIo("txndb-scratch")
+            self._workers += (worker,)
+            self._scratch = ScratchSpace(None if self._data is None else str(self._data.path), worker)
+        return self._scratch.open()
 
     def open_worker(self, name: str) -> IoExecutor:
         worker = DuckWorker(name)

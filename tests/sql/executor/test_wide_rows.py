@@ -14,7 +14,7 @@ from txndb.errors import SqlError
 from txndb.memory.budget import MemoryBudget
 from txndb.resources.limits import NodeLimits
 from txndb.server.disk.io import InlineIo
-from txndb.server.disk.scratch import FileScratch
+from txndb.server.disk.scratch import ScratchSpace
 
 WIDTH, COUNT = 200_000, 600
 TOTAL = WIDTH * COUNT
@@ -76,7 +76,7 @@ def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> N
     async def run() -> None:
         database = Database()
         limits = NodeLimits(statement_memory_bytes=8_000_000)
-        database.services.budget = MemoryBudget(limits, lambda: FileScratch(str(tmp_path), InlineIo()))
+        database.services.budget = MemoryBudget(limits, ScratchSpace(str(tmp_path), InlineIo()).open)
         await _check(database, QUERIES[name])
         assert database.services.budget.bytes == 0
 

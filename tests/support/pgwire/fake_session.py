@@ -15,8 +15,12 @@ from typing import Any
 import msgspec
 
 from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError, TxndbError, sql_error
+from txndb.memory.budget import MemoryBudget
+from txndb.memory.holdings import Holdings
 from txndb.sql.bridge import interruptible
 from txndb.sql.session.api import ColumnInfo, Notice, Result
+from txndb.sql.session.notices import Notices
+from txndb.sql.session.notifications import Inbox, Notifications
 from txndb.sql.types.context import EvalContext
 
 
@@ -82,13 +86,6 @@ class CopyOut:
         self.tag = f"COPY {len(self._rows)}"
 
 
-class FakeInbox:
-    def __init__(self) -> None:
-        self.waiting: list[tuple[int, str, str]] = []
-        self.lost = 0
-        self.on_arrival: Callable[[], None] | None = None
-
-
 _OIDS = {int: 20, float: 701, str: 25, bytes: 17}
 
 
@@ -107,9 +104,10 @@ class FakeSession:
             "client_encoding": "UTF8",
             "application_name": options.get("application_name", ""),
         }
-        self.notices: list[Notice] = []
+        self.holdings = Holdings(MemoryBudget())
+        self.notices = Notices(self.holdings)
         self.process_id = 0
-        self.inbox = FakeInbox()
+        self.inbox = Inbox(Notifications(None), None, self.holdings)
         self.options = options
         self.fail_sync: TxndbError | None = None
         self.failures: list[TxndbError] = []
@@ -122,8 +120,11 @@ class FakeSession:
         self._prepared: dict[str, Prepared] = {}
         self._portals: dict[str, Portal] = {}
 
-    def attach(self, connection, on_end, send_notice) -> None:
+    def attach(self, connection, on_end, send_notice, on_deallocate) -> None:
         self.client = connection.client
+
+    def forget_closed_portals(self, portals) -> None:
+        """Do nothing, because only messages close this session's portals."""
 
     @property
     def settings_version(self):
@@ -163,7 +164,7 @@ class FakeSession:
             self.parameters[name] = value.strip("'")
             return Result("SET")
         if word == "NOTICE":
-            self.notices.append(Notice("NOTICE", "00000", "look here", hint="there"))
+            self.notices.add(Notice("NOTICE", "00000", "look here", hint="there"), may_refuse=False)
             return Result("NOTICE")
         if "hang()" in sql or word == self.hang_on:
             await self.wait()

@@ -12,11 +12,11 @@ from txndb.server.embedded import Embedded
 class Raw:
     """A client connection for sending raw PostgreSQL wire protocol messages to an embedded node."""
 
-    def __init__(self, embedded: Embedded) -> None:
+    def __init__(self, embedded: Embedded, user: str = "root") -> None:
         self.sock = embedded.connect()
         self.sock.settimeout(20)
         self.parser = backend.BackendParser()
-        self.put(frontend.startup({"user": "root", "database": "defaultdb"}))
+        self.put(frontend.startup({"user": user, "database": "defaultdb"}))
 
     def put(self, *data: bytes) -> list[Any]:
         """Send messages, and return the replies up to ReadyForQuery."""
@@ -30,10 +30,13 @@ class Raw:
 
     def send_and_wait_for(self, kind: type, *data: bytes) -> list[Any]:
         """Send messages, and return the replies up to one of type `kind`."""
-        self.sock.sendall(b"".join(data))
+        if data:
+            self.sock.sendall(b"".join(data))
         replies: list[Any] = []
         while not any(isinstance(message, kind) for message in replies):
-            replies += self.parser.feed(self.sock.recv(1 << 20))
+            more = self.sock.recv(1 << 20)
+            assert more, "the server hung up"
+            replies += self.parser.feed(more)
         return replies
 
     def query(self, sql: str) -> list[Any]:

@@ -29,7 +29,7 @@ its logs.
 _LOG: Final = 64
 """File descriptors for the segments of the Raft log."""
 _PROCESS: Final = 64
-"""File descriptors for the interpreter, event loop, gRPC and listeners, which use about 30."""
+"""File descriptors for the interpreter, event loop, gRPC, listeners and all temporary files, which use about 30."""
 _PEERS: Final = 64
 """File descriptors for connections to about twenty other nodes. Each needs two connections for node-to-node messages
 and one for gRPC calls.

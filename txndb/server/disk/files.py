@@ -100,8 +100,12 @@ class OsDisk:
     def free_bytes(self) -> int:
         now_s = time.monotonic()
         if not 0 <= now_s - self._measured_s < RESERVE_AGE_S_MAX:
-            self._reserve_bytes = min(self._measure_reserve(), RESERVE_BYTES_MAX)
-            self._measured_s = now_s
+            try:
+                self._reserve_bytes = min(self._measure_reserve(), RESERVE_BYTES_MAX)
+                self._measured_s = now_s
+            except OSError as error:  # Without a free descriptor, the last measurement has to do (rule A5).
+                if error.errno not in (errno.EMFILE, errno.ENFILE):
+                    raise
         stat = os.statvfs(self._path)
         return stat.f_bavail * stat.f_frsize - self._reserve_bytes
 

@@ -84,6 +84,8 @@ OUT_PIECES_FLUSH: Final = 256
 ROWS_PER_CHUNK: Final = 256
 CHUNK_BYTES: Final = 256 * 1024
 """Rows are encoded in chunks of about this size at most, which takes a few milliseconds."""
+MESSAGE_BYTES_PER_TURN: Final = 4 * 1024 * 1024
+"""Notices and notifications that take about this much memory are sent at once."""
 MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
@@ -131,7 +133,7 @@ class PgConnection:
         self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
-        self._terminated = False
+        self._termination: TxndbError | None = None
         self._is_walsender = False
         self._fast_path: FastPath | None = None
         self._is_idle = False
@@ -243,28 +245,37 @@ class PgConnection:
         self._close_requested = True
         self.stream.wake()
 
-    def _terminate(self) -> None:
-        """End the connection even inside a transaction, for pg_terminate_backend."""
-        self._terminated = True
+    def _terminate(self, error: TxndbError) -> None:
+        """End the connection even inside a transaction, for pg_terminate_backend or a shortage of resources."""
+        self._termination = error
+        self.stream.limit_unread()
         self.close_when_idle()
 
     def before_wait(self) -> None:
         """Prepare to wait for the client's next message: deliver pending NOTIFY messages, and close the connection if
         asked to.
 
-        Both happen only while the client is idle outside a transaction, except that pg_terminate_backend also closes
-        the connection inside one.
+        Both happen only while the client is idle outside a transaction, except that a termination also closes the
+        connection inside one.
         """
         session = self._session
         if (
             self._request_pending or (session is not None and session.status != "I")
-        ) and not self._terminated:
+        ) and self._termination is None:
             return
-        if session is not None and session.inbox.waiting and not self.stream.writing_paused:
+        if (
+            session is not None
+            and (session.inbox.waiting or session.inbox.lost)
+            and not self.stream.writing_paused
+        ):
             self._send_notifications()
             self.stream.flush()
+            if session.inbox.waiting:
+                asyncio.get_running_loop().call_soon(self.stream.wake)
         if self._close_requested:
-            self._end_with(ShutdownError("terminating connection due to administrator command"))
+            self._end_with(
+                self._termination or ShutdownError("terminating connection due to administrator command")
+            )
 
     # The connection's task.
 
@@ -278,6 +289,7 @@ class PgConnection:
         finally:
             try:
                 if self._session is not None:
+                    self._portals.clear()
                     await self._session.close()
             except (
                 TxndbError
@@ -373,7 +385,13 @@ class PgConnection:
         if self._is_walsender:
             replication.make_walsender(self._session)
         self._session.inbox.on_arrival = self.stream.wake
-        self._session.attach(handshake.connection(), self._terminate, self._send_notice_now)
+        self._session.attach(
+            handshake.connection(),
+            self._terminate,
+            self._send_notice_now,
+            lambda name: self._statements.pop(name, None),
+        )
+        self.stream.count_buffers_in(self._session.holdings)
         self._session.enable_streaming()
         if self._hand_over is not None:
             self._session.enable_arrow()
@@ -522,9 +540,6 @@ class PgConnection:
         name = message.name
         limits = self._limits
         if len(self._statements) >= limits.prepared_statements and name not in self._statements:
-            for ended in [known for known in self._statements if not self._session.is_prepared(known)]:
-                del self._statements[ended]  # it was removed by DEALLOCATE or DISCARD
-        if len(self._statements) >= limits.prepared_statements and name not in self._statements:
             raise LimitError(
                 f"too many prepared statements: a connection may have at most {limits.prepared_statements}"
             )
@@ -590,6 +605,8 @@ class PgConnection:
         assert self._session is not None
         self._session.bind(message.portal, message.statement, values)
         self._portals[message.portal] = (statement, message.result_formats)
+        if message.portal:
+            self._session.forget_closed_portals(self._portals)
         self._out.append(backend.BIND_COMPLETE)
 
     def _portal_shape(self, name: str) -> Shape | None:
@@ -661,6 +678,8 @@ class PgConnection:
         except Exception as error:  # noqa: BLE001 - see invariant 6
             self.stream.withdraw_complete()
             self._send_error(self._statement_error(error))
+        if self._session.notices:
+            await self._stream_notices()
         self._send_ready()
 
     def _send_ready(self) -> None:
@@ -690,14 +709,12 @@ class PgConnection:
         self._reported = dict(now)
 
     def _send_notifications(self) -> None:
-        """Send the notifications that are waiting for this session."""
+        """Send the notifications that are waiting for this session, or the oldest if there are very many."""
         assert self._session is not None
         inbox = self._session.inbox
-        waiting = inbox.waiting
-        inbox.waiting = []
-        for process_id, channel, payload in waiting:
+        for process_id, channel, payload in inbox.remove(MESSAGE_BYTES_PER_TURN):
             self._out.append(backend.notification_response(process_id, channel, payload))
-        if inbox.lost:
+        if inbox.lost and not inbox.waiting:
             text = f"{inbox.lost} notifications were lost: the connection left too many unread"
             self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text)))
             inbox.lost = 0
@@ -707,9 +724,23 @@ class PgConnection:
 
     def _send_notices(self) -> None:
         assert self._session is not None
-        for notice in self._session.notices:
-            self._out.append(notice_response(notice))
-        self._session.notices.clear()
+        while self._session.notices:
+            self._send_first_notices()
+
+    def _send_first_notices(self) -> None:
+        assert self._session is not None
+        self._out.extend(map(notice_response, self._session.notices.take(MESSAGE_BYTES_PER_TURN)))
+        if self._session.notices:
+            self.stream.flush()
+
+    async def _stream_notices(self) -> None:
+        """Send any number of notices, at the client's pace."""
+        assert self._session is not None
+        self._send_first_notices()
+        while self._session.notices:
+            await asyncio.sleep(0)
+            await self.stream.drain()
+            self._send_first_notices()
 
     # simple protocol
 
@@ -769,6 +800,7 @@ class PgConnection:
         assert self._session is not None
         await self._session.fail(error)
         self._send_error(error)
+        await self._stream_notices()
 
     # results
 
@@ -777,7 +809,7 @@ class PgConnection:
         assert self._session is not None
         out = self._out
         if self._session.notices:
-            self._send_notices()
+            await self._stream_notices()
         if result.copy is not None:
             await self._copy(result.copy)
             return

@@ -9,6 +9,7 @@ Invariants:
 3. After the connection is lost, every wait ends with `GoneError`.
 4. The connection counts as lost if the client's machine stops responding (`txndb.host.silence`), even while reading is
    paused.
+5. Large buffers count against the node's memory budget (rule A5).
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from collections.abc import Callable
 from typing import Final, Protocol, cast
 
 from txndb.host import silence
+from txndb.memory.budget import SMALL_BYTES, MemoryKind
+from txndb.memory.holdings import Charge, Holdings
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.pgwire.frontend import FrontendMessage
@@ -40,6 +43,8 @@ COPY_BYTES_MAX: Final = 64 * 1024
 are merged, so QUEUE_MESSAGES_MAX does not bound how many are parsed at once.
 """
 QUEUE_BYTES_MAX: Final = 1024 * 1024
+TERMINATED_UNREAD_S: Final = 1.0
+"""How long the client of a terminated session may leave its responses unread."""
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +79,6 @@ class PgStream(asyncio.Protocol):
     """The buffered pgwire message stream of one client connection, with backpressure on both reads and writes."""
 
     def __init__(self, limits: NodeLimits, consumer: StreamConsumer) -> None:
-        self._limits = limits
         self._consumer = consumer
         self._parser = frontend.FrontendParser(limits)
         self.queue: deque[ClientMessage] = deque()
@@ -98,6 +102,28 @@ class PgStream(asyncio.Protocol):
         self._liveness_timer: asyncio.TimerHandle | None = None
         self.on_handshake: Callable[[bytes], None] | None = None
         """This callback gets the connection's first bytes if they start a TLS handshake."""
+        self._holdings: Holdings | None = None
+        self._input_charge: Charge | None = None
+        self._output_charge: Charge | None = None
+        self._unread_s = limits.unread_us / 1e6
+        self._unread_timeout: asyncio.Timeout | None = None
+
+    def count_buffers_in(self, holdings: Holdings) -> None:
+        """Count large buffers for a session from now on."""
+        self._holdings = holdings
+
+    def _charge_for(self, size: int, charge: Charge | None) -> Charge | None:
+        """Count a buffer. It exists already, so if there is no room for it, the largest holder has to give way."""
+        if self._holdings is None or self.gone:
+            return None
+        charge = charge or self._holdings.charge(MemoryKind.NETWORK)
+        charge.resize(size, may_refuse=False)
+        self._holdings.budget.relieve()
+        return charge
+
+    def _count_input(self, queued_bytes: int) -> None:
+        size = max(queued_bytes, self._parser.buffered_bytes)
+        self._input_charge = self._charge_for(size, self._input_charge) if size >= SMALL_BYTES else None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
@@ -140,6 +166,8 @@ class PgStream(asyncio.Protocol):
             assert self._transport is not None
             self._transport.pause_reading()
         waiter = self._waiter
+        if self._queued_bytes >= SMALL_BYTES or self._input_charge is not None:
+            self._count_input(self._queued_bytes if waiter is None else 0)
         if (
             queue
             and waiter is not None
@@ -174,6 +202,7 @@ class PgStream(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.writing_paused = False
+        self._output_charge = None
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self.wake()
@@ -182,6 +211,7 @@ class PgStream(asyncio.Protocol):
         if self.gone:
             return
         self.gone = True
+        self._input_charge = None
         self._consumer.on_lost()
         self.resume_writing()
         self.wake()
@@ -232,6 +262,8 @@ class PgStream(asyncio.Protocol):
             if self.gone:
                 raise GoneError
             self._queued_bytes = 0
+            if self._input_charge is not None:
+                self._count_input(0)
             if self._reading_paused:
                 self._reading_paused = False
                 assert self._transport is not None
@@ -275,6 +307,10 @@ class PgStream(asyncio.Protocol):
                 self._transport.write(
                     data if self._encoding is None else transcode_responses(data, self._encoding)
                 )
+                if self.writing_paused:
+                    charge = self._output_charge
+                    size = len(data) + (charge.bytes if charge is not None else 0)
+                    self._output_charge = self._charge_for(size, charge)
             out.clear()
             self._complete_at = -1
 
@@ -291,11 +327,20 @@ class PgStream(asyncio.Protocol):
         if last and not self.gone and not self._transport.is_closing():
             self._transport.write(last)
         self._transport.close()
+        if self.writing_paused:  # A transport stays open until it has sent its buffer.
+            asyncio.get_running_loop().call_later(self._unread_s, self._transport.abort)
+
+    def limit_unread(self) -> None:
+        """Stop waiting for a client that does not read, because its session has to end."""
+        self._unread_s = min(self._unread_s, TERMINATED_UNREAD_S)
+        timeout = self._unread_timeout
+        if timeout is not None and not timeout.expired():
+            timeout.reschedule(asyncio.get_running_loop().time() + self._unread_s)
 
     async def drain(self) -> None:
         """Wait until the client has read enough. Disconnect it if it leaves the response unread for too long."""
         try:
-            async with asyncio.timeout(self._limits.unread_us / 1e6):
+            async with asyncio.timeout(self._unread_s) as self._unread_timeout:
                 while self.writing_paused and not self.gone:
                     self._drained = asyncio.get_running_loop().create_future()
                     await self._drained
@@ -308,5 +353,7 @@ class PgStream(asyncio.Protocol):
             assert self._transport is not None
             self._transport.abort()
             raise GoneError from None
+        finally:
+            self._unread_timeout = None
         if self.gone:
             raise GoneError

@@ -54,6 +54,9 @@ BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 
 BLOCK_ATTEMPTS_MAX: Final = 100
 IDS_IN_ADVANCE: Final = 100
+DESCRIPTOR_BYTES: Final = 4096
+"""The memory of an object's entries in the catalog's indexes."""
+COLUMN_BYTES: Final = 500
 CHANGE_LOG_VERSIONS: Final = 256
 """The number of recent catalog versions in the change log. The log is a ring of rows, each with a version and the ids
 of the descriptors that it changed.
@@ -64,6 +67,14 @@ CHANGE_LOG_IDS_MAX: Final = 10_000
 
 def descriptor_key(object_id: int) -> bytes:
     return _DESCRIPTOR + object_id.to_bytes(8, "big")
+
+
+def descriptor_bytes(descriptor: Descriptor | None) -> int:
+    """Estimate the memory that an object takes in a `Catalog`."""
+    if descriptor is None:
+        return 0
+    column_count = len(getattr(descriptor, "columns", ()))
+    return DESCRIPTOR_BYTES + COLUMN_BYTES * column_count + 2 * len(encode_descriptor(descriptor))
 
 
 def is_descriptor_key(key: bytes) -> bool:

@@ -8,8 +8,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError
+from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.buckets import bucket_starts
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.commands.index_queue import wait_for_other_index_builds
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlOutcome
@@ -128,12 +131,28 @@ async def _ddl_in(
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
+        _count_definitions(session, block, outcome.catalog)
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
         await run_after_checks(fired)
     return outcome
+
+
+def _count_definitions(session: Session, block: Block, catalog: Catalog) -> None:
+    """Count the descriptors that a statement has made until its transaction ends. Raises 53200."""
+    assert block.base is not None and block.catalog is not None
+    if block.definitions is None:
+        block.definitions = session.holdings.charge(MemoryKind.DEFINITIONS)
+    before = block.catalog.descriptors
+    growth = 0
+    for object_id in catalog.descriptors.differing_keys(before):
+        growth += descriptor_bytes(catalog.descriptors.get(object_id))
+        was = before.get(object_id)
+        if not block.savepoints and was is not block.base.descriptors.get(object_id):
+            growth -= descriptor_bytes(was)
+    block.definitions.resize(max(0, block.definitions.bytes + growth))
 
 
 def splits(node: ast.Statement) -> list[ast.SplitAt]:

@@ -14,6 +14,7 @@ from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
@@ -21,7 +22,7 @@ from txndb.sql.session.destinations import ToCursor
 from txndb.sql.session.parameter_domains import checked_values
 from txndb.sql.session.planning.source import Source, typed_source
 from txndb.sql.session.queries import cursors
-from txndb.sql.session.queries.prepared import ConstrainedParameter, PreparedStatement
+from txndb.sql.session.queries.prepared import ConstrainedParameter, PreparedStatement, syntax_bytes
 from txndb.sql.session.runner import inner_source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
@@ -50,6 +51,7 @@ async def prepare(
     inner = typed_source(f"PREPARED {source.text}", node.statement, given)
     made = await session.describe(PreparedStatement(node.name, inner, source.text))
     made.constrained = constrained
+    made.count_in(context.holdings, session.services.syntax_charges)
     session.prepared.by_statement[node.name] = made
     return Result("PREPARE")
 
@@ -119,7 +121,8 @@ async def declare(
         )
     if node.name in session.queries.cursors or node.name in session.queries.portals:
         raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{node.name}" already exists')
-    made = await session.runner.run(inner_source(node, source), params, block, ToCursor(node))
+    destination = ToCursor(node, syntax_bytes(source.text) + value_bytes(tuple(params)))
+    made = await session.runner.run(inner_source(node, source), params, block, destination)
     made.persisted = block is None
     made.binary, made.text, made.created_us = node.binary, source.text, session.env.now_us()
     session.queries.cursors[node.name] = made
@@ -137,7 +140,8 @@ async def fetch(
             raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{node.name}" cannot be run')
         if not portal.readable and not portal.done:
             await session.runner.open_portal(portal, block)
-        session.queries.cursors[node.name] = session.queries.portals.pop(node.name).as_cursor(block)
+        session.queries.cursors[node.name] = portal.as_cursor(block)
+        del session.queries.portals[node.name]
     return await cursors.run_fetch(session.queries.cursors, node)
 
 

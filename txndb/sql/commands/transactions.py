@@ -95,7 +95,7 @@ async def savepoint(
     session: Session, node: ast.Savepoint, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     settings = session.context.settings
-    _in_block(block, "SAVEPOINT").savepoint(node.name, settings.values, settings.replaced)
+    _in_block(block, "SAVEPOINT").savepoint(node.name, settings, session.holdings)
     return Result("SAVEPOINT")
 
 

@@ -112,7 +112,7 @@ class CallStack:
         """Queue a notice for a RAISE below EXCEPTION level. Notices are buffered until the statement ends."""
         if len(self.session.notices) >= NOTICES_MAX:
             raise LimitError(f"a statement may raise at most {NOTICES_MAX} notices")
-        self.session.notice(severity, error.code, error.message, error.hint, error.detail)
+        self.session.notice(severity, error.code, error.message, error.hint, error.detail, may_refuse=True)
 
     # --- the catalog
 

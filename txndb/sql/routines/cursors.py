@@ -6,6 +6,7 @@ its client. All rows are read at OPEN.
 
 from __future__ import annotations
 
+from sys import getsizeof
 from typing import cast
 
 from txndb.errors import sql_error
@@ -41,7 +42,9 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     store = rows if isinstance(rows, RowStore) else RowStore(new_account())
     if store is not rows:
         store.extend(list(rows))
-    opened[name] = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
+    cursor = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
+    cursor.settle(getsizeof(name))
+    opened[name] = cursor
 
 
 def _name(frame: Activation, slot: int) -> str | None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import lru_cache
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
 from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
 from txndb.errors.sqlstate import SqlState
-from txndb.memory.budget import Owner
+from txndb.memory.budget import MemoryKind
+from txndb.memory.shortage import SCRATCH, Owner, Readiness
 from txndb.resources.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
@@ -24,6 +25,14 @@ from txndb.sql.session.wait_notices import NOTICE_AFTER_US
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 QUERY_CHARS: Final = 1023
+_CONTENTS: Final[dict[str, str]] = {
+    MemoryKind.RESULT: "cursors and results",
+    MemoryKind.QUERY: "open queries",
+    MemoryKind.VALUE: "large values",
+    MemoryKind.WRITE_BUFFER: "uncommitted writes",
+    MemoryKind.DEFINITIONS: "temporary objects and uncommitted DDL",
+}
+"""What a client is told about the kinds of memory whose names do not explain themselves."""
 
 
 class BackendStatus:
@@ -38,8 +47,8 @@ class BackendStatus:
         """The text of the latest query."""
         self._redact = lru_cache(maxsize=1)(for_log)
         self._context.info.query = lambda: self.query
-        self.on_end: Callable[[], None] | None = None
-        """Called to notify the connection that another session has terminated this one."""
+        self.on_end: Callable[[TxndbError], None] | None = None
+        """Called to notify the connection that this session has been terminated, and why."""
         self.send_notice: Callable[[Notice], None] | None = None
         """Sends a notice to the client at once. Only a session with a connection has this."""
         self.is_walsender = False
@@ -47,6 +56,8 @@ class BackendStatus:
         """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
         self._explained_us = 0
         """The start of the last statement that got a notice about its wait."""
+        self._survived_bytes: dict[bool, int] = {}
+        """What the session still held after a shortage of scratch space (True) or memory had failed its statement."""
 
     @property
     def process_id(self) -> int:
@@ -167,12 +178,51 @@ class BackendStatus:
         if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:
             self.send_notice(notice)
 
-    def is_running_for(self, owner: Owner) -> bool:
-        """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
+    def owners(self) -> tuple[Owner, ...]:
+        """Return the names under which the session and its transaction hold memory or scratch space."""
         block = self._open_block()
         txn = block.txn if block is not None else None
-        is_owner = owner == self.process_id or (txn is not None and owner == txn.attempt_id)
-        return is_owner and self._guard.can_interrupt
+        return (self.process_id,) if txn is None else (self.process_id, txn.attempt_id)
+
+    def readiness(self) -> Readiness:
+        """Return whether the session can give way in a shortage."""
+        guard = self._guard
+        if self._transactions.is_sealed:
+            return Readiness.UNABLE
+        if guard.is_ending or guard.is_interrupted:
+            return Readiness.LEAVING
+        can_end = self.on_end is not None and not guard.runs
+        return Readiness.ABLE if guard.can_interrupt or can_end else Readiness.UNABLE
+
+    def give_way(self, error: TxndbError, held: Mapping[str, int]) -> None:
+        """Relieve a shortage: fail the running statement with `error`, or end the session if it is idle (rule A5).
+
+        A busy session ends too, if most of what it holds has already survived a statement that was failed for this.
+        """
+        guard = self._guard
+        is_scratch = SCRATCH in held
+        kept_bytes = min(self._lasting_bytes(is_scratch), self._survived_bytes.get(is_scratch, 0))
+        if guard.can_interrupt and (self.on_end is None or 2 * kept_bytes < sum(held.values())):
+            guard.after_interrupt = partial(self._note_survivors, is_scratch)
+            guard.interrupt(error)
+            return
+        largest_first = sorted(held.items(), key=lambda item: -item[1])
+        contents = ", ".join(f"{size} bytes in {_CONTENTS.get(kind, kind)}" for kind, size in largest_first)
+        self._terminate(
+            SessionTimeoutError(
+                error.code,
+                f"terminating connection: {error.message}",
+                detail=f"Its role held the most on this node, and this session held {contents}.",
+                hint="Close cursors and end transactions when they are no longer needed, or run DISCARD ALL.",
+            )
+        )
+
+    def _lasting_bytes(self, is_scratch: bool) -> int:
+        holdings = self._context.holdings
+        return holdings.budget.scratch_bytes[self.process_id] if is_scratch else holdings.bytes
+
+    def _note_survivors(self, is_scratch: bool) -> None:
+        self._survived_bytes[is_scratch] = self._lasting_bytes(is_scratch)
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""
@@ -186,10 +236,13 @@ class BackendStatus:
         if not terminate:
             self._guard.cancel()
             return
-        self._guard.end(
+        self._terminate(
             SessionTimeoutError(
                 SqlState.ADMIN_SHUTDOWN, "terminating connection due to administrator command"
             )
         )
+
+    def _terminate(self, error: SessionTimeoutError) -> None:
+        self._guard.end(error)
         if self.on_end is not None:
-            self.on_end()
+            self.on_end(error)

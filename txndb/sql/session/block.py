@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 import msgspec
 
@@ -20,6 +21,8 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Charge, Holdings
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.resources.limits import EXPORTED_SNAPSHOTS_MAX
@@ -40,6 +43,7 @@ from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
+from txndb.sql.session.settings import Settings, StoredValue
 from txndb.sql.statistics.cache import TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
@@ -50,6 +54,9 @@ ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without checking that the reads were
 consistent.
 """
+SAVEPOINT_BYTES: Final = 1024
+COPIED_ENTRY_BYTES: Final = 48
+"""The memory of each setting and constraint mode that a savepoint copies."""
 
 
 class SavepointMark(msgspec.Struct, kw_only=True):
@@ -66,8 +73,10 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     pending_notifies: int
     table_events: int
     writes_refused: bool
-    settings: dict[str, str]
-    local_settings: dict[str, str | None]
+    settings: dict[str, StoredValue]
+    local_settings: dict[str, StoredValue | None]
+    definition_bytes: int
+    charge: Charge
 
 
 class Block:
@@ -88,6 +97,7 @@ class Block:
         "catalog",
         "counts",
         "deferred",
+        "definitions",
         "explicit",
         "garbage",
         "isolation",
@@ -124,7 +134,7 @@ class Block:
         may_yield: bool = False,
         age: Age | None = None,
         at: Timestamp | None = None,
-        settings: dict[str, str] | None = None,
+        settings: dict[str, StoredValue] | None = None,
     ) -> None:
         self.services = services
         self.explicit = explicit
@@ -148,6 +158,8 @@ class Block:
         self.counts: TransactionCounts | None = None
         """The counters of the session's database, until this transaction has been counted as ended."""
         self.own_ddl = False
+        self.definitions: Charge | None = None
+        """The memory of the descriptors that the transaction's DDL has made."""
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
@@ -161,7 +173,8 @@ class Block:
         """The changed-row counts and ANALYZE results that are added to the table statistics when the transaction
         commits.
         """
-        self.start_settings = dict(settings) if settings is not None else {}
+        self.start_settings = dict(settings) if settings is not None else None
+        """The settings that a rollback restores. They are dropped at the end, because they may be large."""
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
         self.shared_snapshots: dict[str, int] | None = None
@@ -560,6 +573,7 @@ class Block:
             self.counts.rollbacks += 1
             self.counts = None
         self.state.end()
+        self.definitions = None
         if self.table_events:
             self.services.statistics.cache.discard(self.table_events)
         if self.lease is not None:
@@ -674,9 +688,13 @@ class Block:
 
     # --- savepoints
 
-    def savepoint(self, name: str, settings: dict[str, str], local_settings: dict[str, str | None]) -> None:
-        """Run SAVEPOINT."""
+    def savepoint(self, name: str, settings: Settings, holdings: Holdings) -> None:
+        """Run SAVEPOINT. Raises 53200."""
+        entry_count = len(settings.values) + len(settings.replaced) + len(self.deferred.said)
+        size = SAVEPOINT_BYTES + len(name) + COPIED_ENTRY_BYTES * entry_count
         mark = SavepointMark(
+            charge=holdings.charge(MemoryKind.SAVEPOINTS, size),
+            definition_bytes=self.definitions.bytes if self.definitions is not None else 0,
             name=name,
             mark=self.txn.savepoint() if self.txn is not None else 0,
             locks=self.txn.lock_mark() if self.txn is not None else LockMark(),
@@ -688,8 +706,8 @@ class Block:
             pending_notifies=len(self.pending_notifies or ()),
             table_events=len(self.table_events),
             writes_refused=self.writes_refused,
-            settings=dict(settings),
-            local_settings=dict(local_settings),
+            settings=dict(settings.values),
+            local_settings=dict(settings.replaced),
         )
         self.savepoints.append(mark)
 
@@ -727,6 +745,8 @@ class Block:
         if self.locks is not None:
             self.releasing = self.locks.rollback_to(savepoint.advisory)
         self.catalog = self.base if savepoint.catalog is None else savepoint.catalog
+        if self.definitions is not None:
+            self.definitions.resize(savepoint.definition_bytes, may_refuse=False)
         self.audited = savepoint.audited
         del self.garbage[savepoint.garbage :]
         self.deferred.back_to(savepoint.deferred)

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Protocol, cast
 
 from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
 from txndb.resources.scheduler import Flow
 from txndb.sql.binder.scalar.coerce import coerce
@@ -30,9 +31,9 @@ from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
-from txndb.sql.session.api import Notice
 from txndb.sql.session.block import WEAK_LEVELS, Block, reading
 from txndb.sql.session.identity import Identity
+from txndb.sql.session.notices import Notices
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.search_path import SearchPath
 from txndb.sql.session.services import SqlServices
@@ -58,15 +59,17 @@ class SessionContext:
         self.services = services
         self.info = info
         self.settings = settings
+        self.holdings = settings.holdings = Holdings(services.budget, info.backend_pid)
+        """The memory that the session may keep between statements."""
         self.flow = Flow(services.scheduler.background)
         """The session's entry in the admission control scheduler. `tenants.assign_tenant` sets the role or database
         that its processor time is charged to.
         """
         self.sequences = SequenceState(services.sequences, info)
         self.locks = AdvisoryLocks(
-            services.locks, services.notifications, info, lambda: self.timeouts.lock_us
+            services.locks, services.notifications, info, self.holdings, lambda: self.timeouts.lock_us
         )
-        self.inbox = Inbox(services.notifications, info)
+        self.inbox = Inbox(services.notifications, info, self.holdings)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.search_path = SearchPath(self.functions, lambda text: self.locks.warn(text))
@@ -94,8 +97,8 @@ class SessionContext:
         )
         self.parameters: dict[str, str] = {}
         """The parameters that are reported to the client, by display name."""
-        self.results = services.budget.open(MemoryKind.RESULT, info.backend_pid)
-        self.notices: list[Notice] = []
+        self.results = self.holdings.reservation(MemoryKind.RESULT)
+        self.notices = Notices(self.holdings)
         self.timeouts = Timeouts(settings)
         self.reads_only = False
         """Whether transactions are read-only by default."""

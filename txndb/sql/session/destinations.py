@@ -83,8 +83,9 @@ class ToCursor(Destination[Cursor]):
 
     reads_on_demand = True
 
-    def __init__(self, node: ast.DeclareCursor) -> None:
+    def __init__(self, node: ast.DeclareCursor, statement_bytes: int) -> None:
         self._node = node
+        self._statement_bytes = statement_bytes
 
     async def receive(self, execution: Execution) -> Cursor:
         node = self._node
@@ -101,6 +102,7 @@ class ToCursor(Destination[Cursor]):
             scroll=bool(node.scroll),
             hold=node.hold,
         )
+        cursor.settle(self._statement_bytes)
         if execution.may_stay_open and not _would_delay_effects(execution):
             if execution.owns_block:
                 await cursor.read_ahead()

@@ -70,6 +70,8 @@ class Guard:
         """The start and end times of the latest statement."""
         self._wait_notice: Notice | None = None
         self._wait_notice_until_us = 0
+        self.after_interrupt: Callable[[], None] | None = None
+        """Called once, when the next request begins. An interrupted statement has released what it held by then."""
 
     @property
     def runs(self) -> bool:
@@ -80,6 +82,11 @@ class Guard:
     def can_interrupt(self) -> bool:
         """Whether a statement is running in its own task, and has not been interrupted yet."""
         return self._task is not None and self._interrupt_reason is None
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether a statement is running that is about to fail."""
+        return self._task is not None and self._interrupt_reason is not None
 
     @property
     def is_ending(self) -> bool:
@@ -144,7 +151,8 @@ class Guard:
         task = self._task = asyncio.current_task()
         assert task is not None
         self._cancel_count_at_start = task.cancelling()
-        self._interrupt_reason = None
+        if self._interrupt_reason is not None:
+            self._forget_interrupt()
         results = self._context.results
         if CHARGED.get() is not results:
             CHARGED.set(results)
@@ -178,6 +186,12 @@ class Guard:
             self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()
+
+    def _forget_interrupt(self) -> None:
+        self._interrupt_reason = None
+        if self.after_interrupt is not None:
+            self.after_interrupt()
+            self.after_interrupt = None
 
     def add_to_lock_timeout(self, notice: Notice) -> None:
         """Put a notice into the error that the current lock wait ends with, if it times out."""
@@ -270,11 +284,9 @@ class Guard:
     def cancel_reason(self) -> TxndbError | None:
         """Return the cancel request or timeout that interrupts the statement, or None if its session is ending."""
         error = self._interrupt_reason
-        return (
-            None
-            if error is None or isinstance(error, ClientGoneError) or error.code == SqlState.ADMIN_SHUTDOWN
-            else error
-        )
+        if error is None or error is self._termination or isinstance(error, ClientGoneError):
+            return None
+        return None if error.code == SqlState.ADMIN_SHUTDOWN else error
 
     def defer_interrupts(self) -> None:
         """Protect the rest of the running statement from interruption, because it has already taken effect."""

@@ -16,10 +16,13 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from sys import getsizeof
 from typing import Final, Literal, NamedTuple, Protocol, cast
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Holdings
 from txndb.releases.versions import Since
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
@@ -31,7 +34,12 @@ CHANNEL_BYTES_MAX: Final = 63
 PENDING_ACTIONS_MAX: Final = 1_000_000
 """The most pending actions in one transaction."""
 WAITING_MAX: Final = 1_000_000
-"""The most unread notifications of a session. Further ones are dropped, and the session is told so."""
+"""The most unread notifications of a session. Further ones are dropped, as are those for which the memory
+budget has no room, and the session is told so.
+"""
+ENTRY_BYTES: Final = 128
+"""The memory of a notification or a pending action, without its payload."""
+CHANNEL_BYTES: Final = 512
 NO_DATABASE: Final = 0
 """The database id of internal notifications. Sessions cannot listen on it."""
 
@@ -96,27 +104,47 @@ class Notifications:
 class Inbox:
     """The channels and received notifications of one session."""
 
-    def __init__(self, notifications: Notifications, info: SessionInfo) -> None:
+    def __init__(self, notifications: Notifications, info: SessionInfo, holdings: Holdings) -> None:
         self.info = info
+        self.holdings = holdings
+        self._channels_charge = holdings.charge(MemoryKind.NOTIFICATIONS)
+        self._waiting_charge = holdings.charge(MemoryKind.NOTIFICATIONS)
         self.channels: dict[str, None] = {}
         self.waiting: list[Notification] = []
-        """The received notifications that have not been sent to the client yet. The connection removes them as it sends
-        them.
-        """
+        """The received notifications that have not been sent to the client yet."""
         self.lost = 0
-        """The number of notifications dropped because `waiting` was full."""
+        """The number of notifications dropped because `waiting` had no room."""
         self.on_arrival: Callable[[], None] | None = None
         """Called when `waiting` becomes non-empty."""
         self._notifications = notifications
 
     def take(self, notification: Notification) -> None:
         """Receive a notification."""
-        if len(self.waiting) >= WAITING_MAX:
+        was_empty = not (self.waiting or self.lost)
+        if self.lost or len(self.waiting) >= WAITING_MAX or not self._make_room(notification):
             self.lost += 1
-            return
-        self.waiting.append(notification)
-        if len(self.waiting) == 1 and self.on_arrival is not None:
+        else:
+            self.waiting.append(notification)
+        if was_empty and self.on_arrival is not None:
             self.on_arrival()
+
+    def _make_room(self, notification: Notification) -> bool:
+        try:
+            self._waiting_charge.resize(self._waiting_charge.bytes + _bytes_of(notification))
+        except SqlError:
+            return False
+        return True
+
+    def remove(self, bytes_max: int) -> list[Notification]:
+        """Remove and return the oldest notifications, up to the one that reaches `bytes_max`."""
+        count = size = 0
+        while size < bytes_max and count < len(self.waiting):
+            size += _bytes_of(self.waiting[count])
+            count += 1
+        removed = self.waiting[:count]
+        del self.waiting[:count]
+        self._waiting_charge.resize(max(0, self._waiting_charge.bytes - size) if self.waiting else 0)
+        return removed
 
     def queue_action(self, action: PendingAction, block: HasPendingNotifies | None) -> None:
         """Queue LISTEN, UNLISTEN or NOTIFY in a transaction, or apply it at once outside one."""
@@ -154,6 +182,7 @@ class Inbox:
                 for ended in [channel] if channel else list(self.channels):
                     self.channels.pop(ended, None)
                     self._notifications.end(self.info.database_id, ended, self)
+        self._channels_charge.resize(CHANNEL_BYTES * len(self.channels), may_refuse=False)
         if notifications:
             self._notifications.send(self.info.database_id, notifications)
 
@@ -161,6 +190,12 @@ class Inbox:
         """Stop listening at the end of the session."""
         self.on_arrival = None
         self.apply([("unlisten", "", "")])
+        self.waiting = []
+        self._waiting_charge.resize(0)
+
+
+def _bytes_of(item: Notification | PendingAction) -> int:
+    return (CHANNEL_BYTES if item[0] == "listen" else ENTRY_BYTES) + len(item[1]) + getsizeof(item[2])
 
 
 PendingAction = tuple[Literal["listen", "unlisten", "notify"], str, str]
@@ -170,10 +205,11 @@ PendingAction = tuple[Literal["listen", "unlisten", "notify"], str, str]
 class PendingNotifies:
     """The pending LISTEN, UNLISTEN and NOTIFY actions of one transaction."""
 
-    __slots__ = ("_actions", "_inbox", "_queued_notifies")
+    __slots__ = ("_actions", "_charge", "_inbox", "_queued_notifies")
 
     def __init__(self, inbox: Inbox) -> None:
         self._inbox = inbox
+        self._charge = inbox.holdings.charge(MemoryKind.NOTIFICATIONS)
         self._actions: list[PendingAction] = []
         self._queued_notifies: set[PendingAction] = set()
 
@@ -181,24 +217,27 @@ class PendingNotifies:
         return len(self._actions)
 
     def add(self, action: PendingAction) -> None:
-        """Queue an action, unless it is a duplicate notification."""
+        """Queue an action, unless it is a duplicate notification. Raises 53200."""
         if len(self._actions) >= PENDING_ACTIONS_MAX:
             raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "too many notifications in one transaction")
+        if action in self._queued_notifies:
+            return
+        self._charge.resize(self._charge.bytes + _bytes_of(action))
         if action[0] == "notify":
-            if action in self._queued_notifies:
-                return
             self._queued_notifies.add(action)
         self._actions.append(action)
 
     def back_to(self, count: int) -> None:
         """Drop all but the first `count` actions, for ROLLBACK TO SAVEPOINT."""
         self._queued_notifies.difference_update(self._actions[count:])
+        self._charge.resize(max(0, self._charge.bytes - sum(map(_bytes_of, self._actions[count:]))))
         del self._actions[count:]
 
     def apply(self) -> None:
         """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they affect every NOTIFY of the same
         transaction.
         """
+        self._charge.resize(0)  # The listeners count the payloads from now on.
         self._inbox.apply(sorted(self._actions, key=lambda action: action[0] == "notify"))
 
 

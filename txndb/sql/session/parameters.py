@@ -38,7 +38,7 @@ class FunctionParameters:
             requested = block.isolation if block is not None else ""
             return requested or context.settings.get("default_transaction_isolation")
         if key == "transaction_deferrable":
-            return context.settings.values.get(key) or context.settings.get(f"default_{key}")
+            return context.settings.get(key if key in context.settings.values else f"default_{key}")
         return context.settings.show(name)
 
     def described(self, name: str) -> tuple[str, str]:

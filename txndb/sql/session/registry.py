@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 
 from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.memory.budget import Owner
+from txndb.memory.shortage import Holder
 from txndb.primitives.datum import Datum
 from txndb.ranges.contention import ContentionLog
 from txndb.resources.scheduler import Tenant
@@ -35,16 +35,12 @@ class PendingWait(NamedTuple):
     request_number: int = 0
 
 
-class RegisteredSession(Protocol):
+class RegisteredSession(Holder, Protocol):
     """A session as other sessions see it."""
 
     @property
     def process_id(self) -> int:
         """The backend process id."""
-
-    @property
-    def role_id(self) -> int:
-        """The id of the login role."""
 
     @property
     def tenant(self) -> Tenant:
@@ -69,9 +65,6 @@ class RegisteredSession(Protocol):
 
     def explain_wait(self, notice: Notice) -> None:
         """Tell the client why its statement waits, once for each statement."""
-
-    def is_running_for(self, owner: Owner) -> bool:
-        """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""
@@ -131,14 +124,6 @@ class Sessions:
         if self.signal_here(process_id, terminate=terminate):
             return True
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
-
-    def interrupt_owner(self, owner: Owner, error: TxndbError) -> bool:
-        """Fail the statement of the session or transaction that owns some memory. Return whether there was one."""
-        for session in self.here:
-            if session.is_running_for(owner):
-                session.interrupt(error)
-                return True
-        return False
 
     def has_stuck_request(self) -> bool:
         """Return whether a READ COMMITTED session still waits for the same lock request as at the last call, about a

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Final, Generic, Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 from txndb.memory.budget import MemoryBudget
+from txndb.memory.holdings import Charge
 from txndb.releases.versions import RELEASE
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
@@ -171,7 +173,7 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
-        budget.interrupt = self.sessions.interrupt_owner
+        budget.holders = self.sessions.here
         self.scheduler = Scheduler(monotonic_us)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)
@@ -194,6 +196,8 @@ class SqlServices:
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
         self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE, SYNTAX_TOTAL_MAX)
         """The parsed statements of each text."""
+        self.syntax_charges: WeakValueDictionary[int, Charge] = WeakValueDictionary()
+        """The memory of each syntax tree that prepared statements keep, by its identity. Sessions share many."""
         self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
         self.shapes: Cache[tuple[Lifting, ...]] = Cache(SHAPES_CACHED, SHAPES_TEXT_MAX)

@@ -113,10 +113,13 @@ class Session:
         """The session's channels and received notifications."""
         self.notices = context.notices
         """Notices that are waiting to be sent to the client. The connection removes them as it sends them."""
-        self.temporary = TemporaryTables(context.info, self.run_text)
+        self.holdings = context.holdings
+        """The memory that the session and its connection may keep between statements."""
+        self.temporary = TemporaryTables(context.info, context.holdings, self.run_text)
+        self.transactions.after_ddl = self.temporary.after_ddl
         context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows
-        context.locks.warn = lambda text: self.notice("WARNING", SqlState.WARNING, text)
+        context.locks.warn = partial(self.notice, "WARNING", SqlState.WARNING, may_refuse=True)
         context.info.parameters = FunctionParameters(self.transactions)
 
     # --- the caller's interface
@@ -148,17 +151,29 @@ class Session:
     def process_id(self, number: int) -> None:
         self.context.info.backend_pid = number
         self.context.env.process_id = number
-        self.context.results.owner = number
+        self.context.holdings.set_owner(number)
 
-    def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
-        """Queue a notice for the client, unless `client_min_messages` suppresses it."""
+    def notice(
+        self,
+        severity: str,
+        sqlstate: str,
+        message: str,
+        hint: str = "",
+        detail: str = "",
+        *,
+        may_refuse: bool = False,
+    ) -> None:
+        """Queue a notice for the client, unless `client_min_messages` suppresses it.
+
+        `may_refuse` is for notices that one statement can raise any number of times. They may raise 53200.
+        """
         min_level = self.context.settings.get("client_min_messages")
         if (
             severity != "INFO"
             and MESSAGE_LEVELS[severity.lower().replace("debug", "debug1")] < MESSAGE_LEVELS[min_level]
         ):
             return
-        self.notices.append(Notice(severity, sqlstate, message, detail, hint))
+        self.notices.add(Notice(severity, sqlstate, message, detail, hint), may_refuse=may_refuse)
 
     def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""
@@ -172,11 +187,16 @@ class Session:
         self.guard.cancel(client_gone=client_gone)
 
     def attach(
-        self, connection: Connection, on_end: Callable[[], None], send_notice: Callable[[Notice], None]
+        self,
+        connection: Connection,
+        on_end: Callable[[TxndbError], None],
+        send_notice: Callable[[Notice], None],
+        on_deallocate: Callable[[str], object],
     ) -> None:
-        """Record the client's connection, the callback for termination by another session, and the one that sends a
-        notice while a statement is still running.
+        """Record the client's connection, and its callbacks: for the session's termination, for sending a notice while
+        a statement is still running, and for a prepared statement that SQL has removed.
         """
+        self.prepared.on_deallocate = on_deallocate
         self.backend_status.send_notice = send_notice
         self.context.info.connection = connection
         self.backend_status.on_end = on_end
@@ -209,13 +229,19 @@ class Session:
     async def close(self) -> None:
         """Clean up after the connection has ended."""
         self.inbox.close()
+        self.prepared.clear()
+        self.notices.clear()
         self.services.sessions.here.pop(self.backend_status, None)
         try:
             await self.submitter.close()
             await self.transactions.end()
         finally:
             self.context.locks.close()
-            await self.temporary.drop()
+            self.context.settings.reset_all()
+            try:
+                await self.temporary.drop()
+            finally:
+                self.temporary.forget()
             await drop_temporary_slots(self.services.kv, self.context.info)
 
     # --- one statement
@@ -347,7 +373,7 @@ class Session:
                 return await self.run_inner(source, (), block)
             return await self.utilities.run(self, node, source, (), block)
         finally:
-            del self.notices[notice_count:]
+            self.notices.truncate(notice_count)
 
     def check_allowed_after_failure(self, source: Source) -> None:
         """Raise 25P02 unless the statement may run in a failed transaction."""
@@ -385,6 +411,9 @@ class Session:
         finally:
             if self.queries.portals and not transactions.in_block:
                 self.queries.end()
+            if len(sql) > SYNTAX_TEXT_MAX:  # An idle session must not keep a long text.
+                self.backend_status.query = sql[:SYNTAX_TEXT_MAX]
+                transactions.autocommit_text = ""
 
     async def _run_last(self, source: Source) -> Result:
         """Run the last statement of a query string. The implicit transaction commits before the result is returned, or
@@ -439,6 +468,8 @@ class Session:
         try:
             ends = len(sql) < 12 and sql.rstrip("; ").upper() in ("COMMIT", "END", "ROLLBACK")
             prepared = await self.guard.run(self._prepare(name, sql, param_oids), ends=ends)
+            if name or len(sql) > SYNTAX_TEXT_MAX:
+                prepared.count_in(self.holdings, self.services.syntax_charges)
         except TxndbError as error:
             raise await self.transactions.failed(error) from None
         self.prepared.by_message[name] = prepared
@@ -562,6 +593,13 @@ class Session:
         )
         return new_portal
 
+    def forget_closed_portals(self, portals: dict[str, Any]) -> None:
+        """Remove the entries of the portals that SQL has closed from the connection's map by name."""
+        queries = self.queries
+        if len(portals) > len(queries.portals) + len(queries.cursors) + 1:
+            for name in portals.keys() - queries.portals.keys() - queries.cursors.keys() - {""}:
+                del portals[name]
+
     def cursor(self, name: str) -> Cursor | None:
         """Return the cursor with this name, or None. A portal becomes a cursor once FETCH has read from it."""
         return self.queries.cursors.get(name)
@@ -597,6 +635,8 @@ class Session:
         source = portal.prepared.source
         if source.empty:
             return Result("")
+        if portal.name:
+            self.holdings.check_room()  # The rows that a portal keeps are counted too late to refuse them.
         if portal.block is not None and portal.block.state.has_failed:
             self.check_allowed_after_failure(source)
         if portal.readable:

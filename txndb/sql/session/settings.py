@@ -6,10 +6,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from sys import getsizeof
 from typing import Final
+
+import msgspec
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
 from txndb.sql.catalog.without_effect import warning
@@ -169,15 +174,29 @@ def _settable_parameter(name: str) -> Parameter | None:
     return parameter
 
 
+class CountedValue(msgspec.Struct, frozen=True):
+    """A value that counts against the memory budget while it is current, or a rollback could bring it back."""
+
+    text: str
+    charge: Charge
+
+
+StoredValue = str | CountedValue
+UNCOUNTED_CHARS_MAX: Final = 256
+"""The short values of built-in parameters are not counted, because a session can have only so many."""
+ENTRY_BYTES: Final = 256
+
+
 class Settings:
     """The parameter values of one session. `Transactions` reverts SET after a rollback, and SET LOCAL when the
     transaction ends.
     """
 
     def __init__(self, overrides: dict[str, str]) -> None:
-        self.values: dict[str, str] = {}
+        self.values: dict[str, StoredValue] = {}
+        self.holdings: Holdings | None = None
         self.defaults: dict[str, str] = dict(overrides)
-        self.replaced: dict[str, str | None] = {}
+        self.replaced: dict[str, StoredValue | None] = {}
         """The values that SET LOCAL replaced, which are restored at the end of the transaction."""
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
         """Raises unless the session may set a `GUARDED` parameter."""
@@ -187,7 +206,7 @@ class Settings:
         key = name.lower()
         value = self.values.get(key)
         if value is not None:
-            return value
+            return value if isinstance(value, str) else value.text
         if key in self.defaults:
             return self.defaults[key]
         parameter = SETTINGS.get(key)
@@ -234,7 +253,14 @@ class Settings:
             _settable_parameter(name)
             self.values.pop(key, None)
         else:
-            self.values[key] = self.check(name, value)
+            self.values[key] = self._counted(key, self.check(name, value))
+
+    def _counted(self, key: str, text: str) -> StoredValue:
+        if self.holdings is None or (len(text) <= UNCOUNTED_CHARS_MAX and key in SETTINGS):
+            return text
+        self.holdings.budget.untrack(text)  # It must not count twice.
+        size = ENTRY_BYTES + getsizeof(key) + getsizeof(text)
+        return CountedValue(text, self.holdings.charge(MemoryKind.SETTINGS, size))
 
     def set_for(self, name: str, value: str | None, *, local: bool) -> None:
         """Set a parameter for the transaction (SET LOCAL) or for the session."""
@@ -248,7 +274,7 @@ class Settings:
         if key == AUTHORIZATION:
             self.set_for(ROLE, None if value is None else "none", local=local)
 
-    def put_back(self, key: str, value: str | None, *, local: bool) -> None:
+    def put_back(self, key: str, value: StoredValue | None, *, local: bool) -> None:
         """Restore the value from before a function's SET clause."""
         self.values.pop(key, None)
         if value is not None:

@@ -13,8 +13,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Literal
 
 from txndb.errors import best_effort
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.temporary import PREFIX
 from txndb.sql.session.block import Block
@@ -28,11 +31,40 @@ RunIn = Callable[[str, Block | None], Awaitable[object]]
 class TemporaryTables:
     """The temporary tables of one session."""
 
-    def __init__(self, info: SessionInfo, run: RunIn) -> None:
+    def __init__(self, info: SessionInfo, holdings: Holdings, run: RunIn) -> None:
         self._info = info
         self._run = run
         self.on_commit: dict[str, OnCommit] = {}
         """The ON COMMIT action of each table, by name."""
+        self._holdings = holdings
+        self._charges: dict[int, Charge] = {}
+        """The memory of each temporary object's descriptor, by id."""
+
+    def after_ddl(self, block: Block) -> None:
+        """Count the temporary objects that a committed transaction has made, and forget those that are gone."""
+        assert block.base is not None and block.catalog is not None
+        catalog = block.catalog.tracking(None)
+        schema = (
+            catalog.schema(self._info.temporary, self._info.database_id) if self._info.temporary else None
+        )
+        if schema is None:
+            self.forget()
+            return
+        for was, now in catalog.changes_since(block.base):
+            if now is not None and getattr(now, "schema_id", 0) == schema.id:
+                size = descriptor_bytes(now)
+                self._charges[now.id] = self._holdings.charge(MemoryKind.DEFINITIONS, size, may_refuse=False)
+            elif was is not None:
+                self._charges.pop(was.id, None)
+        self.on_commit = {
+            name: action
+            for name, action in self.on_commit.items()
+            if catalog.relation(self._info.database_id, name, schema.id) is not None
+        }
+
+    def forget(self) -> None:
+        """Stop counting the temporary objects."""
+        self._charges.clear()
 
     async def before_commit(self, block: Block) -> None:
         """Apply the ON COMMIT actions as the transaction's last step."""

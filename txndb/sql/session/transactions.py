@@ -64,6 +64,8 @@ class Transactions:
         self._committing: Block | None = None
         self.before_commit: Callable[[Block], Awaitable[None]] | None = None
         """A callback that runs just before each commit, to apply the ON COMMIT actions of temporary tables."""
+        self.after_ddl: Callable[[Block], None] = lambda block: None
+        """A callback that runs after a transaction with DDL has committed."""
 
     @property
     def in_block(self) -> bool:
@@ -171,6 +173,7 @@ class Transactions:
         if block is None:
             raise InternalError("cannot commit or roll back: the session has no open transaction")
         self.queries.end()
+        block.savepoints.clear()  # An idle session still refers to its last transaction.
         if not (keep_settings and block.deferred.waiting):  # deferred triggers still use the settings
             self._end_local()
         if not keep_settings:
@@ -195,6 +198,8 @@ class Transactions:
                 await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
             await block.commit()
+            if block.own_ddl:
+                self.after_ddl(block)
         except BaseException:
             self._restore_settings(block)
             raise
@@ -203,7 +208,7 @@ class Transactions:
                 if block.releasing is not None:
                     await block.released()
             finally:
-                self._committing = None
+                self._committing = block.start_settings = None
                 self._end_local()
 
     def _end_local(self) -> None:
@@ -254,6 +259,8 @@ class Transactions:
         for block in (self.current, self._stream_block):
             if block is not None:
                 await block.rollback()
+                block.start_settings = None
+                block.savepoints.clear()
         self.current = self._stream_block = None
 
     async def failed(self, error: TxndbError) -> TxndbError:
@@ -300,8 +307,10 @@ class Transactions:
 
     def _restore_settings(self, block: Block) -> None:
         self._end_local()
-        if self.context.settings.values != block.start_settings:
-            self.context.settings.values = dict(block.start_settings)
+        start_settings = block.start_settings
+        block.start_settings = None
+        if start_settings is not None and self.context.settings.values != start_settings:
+            self.context.settings.values = start_settings
             self.context.apply_settings()
 
     # --- savepoints
@@ -322,7 +331,7 @@ class Transactions:
     def subtransaction(self, block: Block) -> Iterator[SavepointMark]:
         """Run the `with` block under a savepoint with the name `UNNAMED`."""
         depth = len(block.savepoints)
-        block.savepoint(UNNAMED, self.context.settings.values, self.context.settings.replaced)
+        block.savepoint(UNNAMED, self.context.settings, self.context.holdings)
         try:
             yield block.savepoints[depth]
         finally:
@@ -383,7 +392,9 @@ class Transactions:
         result = await self._run_or_roll_back(block, work(block))
         if block.txn is not None:
             await self.commit(block)
-        elif block is not self._stream_block:
+            return result
+        block.start_settings = None
+        if block is not self._stream_block:
             await block.end_snapshot()
         return result
 

@@ -28,7 +28,7 @@ class StatementMark:
 
     def undo_in_memory(self) -> None:
         """Undo all that needs no request. That is enough for a statement that cannot take advisory locks."""
-        del self._context.notices[self._notice_count :]
+        self._context.notices.truncate(self._notice_count)
         if self._is_shortcut:
             self._context.sequences.rewind()
 

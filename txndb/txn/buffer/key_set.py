@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from txndb.memory.budget import MemoryBudget, Owner
+from txndb.memory.budget import MemoryBudget
+from txndb.memory.shortage import Owner
 from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 
 

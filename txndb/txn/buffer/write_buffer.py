@@ -14,11 +14,13 @@ import heapq
 import sys
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
 from txndb.errors import LimitError, RetryError
-from txndb.memory.budget import MemoryBudget, MemoryKind, Owner, Reservation
+from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
+from txndb.memory.shortage import Owner
 from txndb.ranges.api import Write, key_of
 from txndb.resources.limits import NodeLimits
 from txndb.txn.api import Span
@@ -154,7 +156,9 @@ class WriteBuffer:
 
     def _spill(self) -> None:
         if self._spilled is None:
-            self._spilled = SpilledWrites(self._budget.open_scratch, self._budget.write_buffer_bytes)
+            self._spilled = SpilledWrites(
+                partial(self._budget.open_scratch, self._owner), self._budget.write_buffer_bytes
+            )
         if self._memtable.writes:
             self._spilled.add(
                 dict(zip((0, *self._epochs), self._memtable.layers(), strict=True)), self._epochs

@@ -56,10 +56,19 @@ class MemoryAccount:
             SPILL_BYTES_MIN, usage.budget.statement_bytes // 4
         )
 
-    def pin(self, size: int) -> None:
+    def is_over_share(self) -> bool:
+        """Return whether the budget asks the owner to spill, however little this account holds."""
+        return self._usage.resize(self._usage.spillable_bytes)
+
+    def pin(self, size: int, *, may_refuse: bool = True) -> None:
         """Count `size` more bytes that cannot spill. Raises 53200 if the node has no room for them."""
-        self._usage.pin(self._usage.pinned_bytes + size)
+        self._usage.pin(self._usage.pinned_bytes + size, may_refuse=may_refuse)
         self._pinned_bytes += size
+
+    def pin_total(self, size: int, *, may_refuse: bool = True) -> None:
+        """Like `pin`, but replace what was pinned before."""
+        if size != self._pinned_bytes:
+            self.pin(size - self._pinned_bytes, may_refuse=may_refuse)
 
     def clear(self) -> None:
         """Release the counted bytes, after the rows were spilled or dropped."""
@@ -96,7 +105,9 @@ class MemoryAccount:
         self._block_count += 1
         if self._file is None:
             codec = RowCodec()
-            self._file = BlockFile(self._usage.budget.open_scratch(), codec.encode, codec.decode)
+            self._file = BlockFile(
+                self._usage.budget.open_scratch(self._usage.owner), codec.encode, codec.decode
+            )
         return self._file
 
     def __enter__(self) -> MemoryAccount:

@@ -1,8 +1,8 @@
 """A list that moves to a scratch file as it grows, for what a writing statement has to handle later (rule W1).
 
 It holds pending constraint checks, trigger events, transition tables and rows that are chosen but not yet written.
-Unlike a `stores.RowStore`, it keeps only one batch in memory. It therefore needs no share of the memory budget, costs a
-small statement next to nothing, and can outlive its statement.
+Unlike a `stores.RowStore`, it keeps only one batch in memory, and counts that only once it is large. It therefore costs
+a small statement next to nothing, and can outlive its statement.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.executor.spill.pickling import spilled_by_reference
+from txndb.sql.large_values import CHARGED
 
 T = TypeVar("T")
 
 TAIL_BYTES_MAX: Final = 1024 * 1024
 """A spool keeps about this much in memory, which is no more than one batch of rows."""
+UNCOUNTED_BYTES_MAX: Final = 32 * 1024
 
 
 class _Chunk(NamedTuple):
@@ -56,13 +58,21 @@ class Spool(Generic[T]):
         if self._tail:
             self._tail_bytes += self._size_of(self._tail[-1])
             if self._tail_bytes > min(TAIL_BYTES_MAX, budget.write_buffer_bytes):
-                self._spill(budget)
+                self._spill(self._account(budget))
+            elif self._tail_bytes > UNCOUNTED_BYTES_MAX:
+                account = self._account(budget)
+                account.add(self._tail_bytes - account.bytes)
         self._tail.append(item)
 
-    def _spill(self, budget: MemoryBudget) -> None:
+    def _account(self, budget: MemoryBudget) -> LastingAccount:
         if self._file is None:
-            self._file = LastingAccount(budget.open(MemoryKind.QUERY, None))
-        self._chunks.append(_Chunk(self._spilled_count, self._file.write_now(self._tail)))
+            charged = CHARGED.get()
+            self._file = LastingAccount(budget.open(MemoryKind.QUERY, charged.owner if charged else None))
+        return self._file
+
+    def _spill(self, account: LastingAccount) -> None:
+        self._chunks.append(_Chunk(self._spilled_count, account.write_now(self._tail)))
+        account.clear()
         self._spilled_count += len(self._tail)
         self._tail = []
         self._tail_bytes = 0

@@ -32,6 +32,8 @@ CACHED_BLOCKS: Final = 6
 """A window frame reads at its two ends and at the current row, each of which may be at the edge of a block."""
 CACHED_BYTES: Final = 2 * BATCH_BYTES
 BLOCK_READ_STEPS: Final = 50
+IDLE_BYTES_MAX: Final = 16 * 1024
+"""An idle store with less than this in memory does not spill."""
 BUCKET_KEYS: Final = 64
 BUCKET_BYTES: Final = 16 * 1024
 RUN_KEYS: Final = 65_536
@@ -96,6 +98,20 @@ class RowStore(Sequence[Any]):
         self._open_bytes = 0
         while (must_spill or self.refs) and self._unwritten and self._share.bytes > target_bytes:
             self._write_first_block()
+
+    def shrink(self) -> int:
+        """Prepare for a pause of any length: spill even the last rows, if the budget asks for that.
+
+        Return the memory of the blocks that are cached from the file, which the account does not count.
+        """
+        if self._share.bytes > IDLE_BYTES_MAX and self.account.is_over_share():
+            if self._open_rows:
+                self._unwritten.append((self._open_rows, self._open_bytes))
+                self._open_rows = self._open_bytes = 0
+            while self._unwritten:
+                self._write_first_block()
+                yield_point(BLOCK_READ_STEPS)
+        return sum(map(rows_bytes, self._cache.values())) if self._cache else 0
 
     def _write_first_block(self) -> None:
         count, size = self._unwritten[0]

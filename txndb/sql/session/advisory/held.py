@@ -17,6 +17,8 @@ from typing import Final
 
 from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Holdings
 from txndb.sql.catalog.virtual import LockRequest, SessionInfo
 from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
@@ -26,6 +28,7 @@ POLL_INTERVAL_S: Final = 1.0
 notification.
 """
 HELD_MAX: Final = 10_000
+LOCK_BYTES: Final = 320
 
 
 SessionCounts = dict[tuple[bytes, bool], int]
@@ -52,10 +55,12 @@ class AdvisoryLocks:
         table: AdvisoryLockTable,
         notifications: Notifications,
         info: SessionInfo,
+        holdings: Holdings,
         lock_wait_us: Callable[[], int],
     ) -> None:
         self._lock_wait_us = lock_wait_us
         self._table = table
+        self._charge = holdings.charge(MemoryKind.ADVISORY_LOCKS)
         self._notifications = notifications
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
@@ -117,6 +122,7 @@ class AdvisoryLocks:
                 raise sql_error(
                     SqlState.OUT_OF_MEMORY, f"a session may hold at most {HELD_MAX} advisory locks"
                 )
+            self._charge.resize(LOCK_BYTES * (len(self._acquisition_numbers) + 1))
             if not await self._try_store(request, self._lock_wait_us()):
                 return False
         if request.of_transaction:
@@ -246,7 +252,9 @@ class AdvisoryLocks:
         return releasing
 
     def _release_lease(self) -> None:
-        """Give up the lease if the session no longer needs it."""
+        """Give up the lease if the session no longer needs it, and the memory of released locks."""
+        if self._charge.bytes:
+            self._charge.resize(LOCK_BYTES * len(self._acquisition_numbers), may_refuse=False)
         if self._session_id is not None and not (
             self._session_locks or self._transaction_locks or self._commit_needs_lease
         ):

@@ -352,6 +352,7 @@ class AdvisoryLockTable:
         acquisitions = self._pending_releases.get(release_id)
         if acquisitions is None:
             return
+        released = set(acquisitions)
 
         async def free(txn: Txn) -> list[bytes]:
             wanted: list[bytes] = []
@@ -363,7 +364,7 @@ class AdvisoryLockTable:
                     tuple(
                         entry
                         for entry in entries
-                        if not self._is_local(entry) or (name, entry.number) not in acquisitions
+                        if not self._is_local(entry) or (name, entry.number) not in released
                     )
                     for entries in (row.holders, row.queue)
                 )

@@ -30,6 +30,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.accounts import LastingAccount, PinnedRows
+from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
@@ -38,6 +39,9 @@ from txndb.sql.session.block import Block
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000
 COPIED_ROWS_MAX: Final = 4096
+CURSOR_BYTES: Final = 4096
+"""The memory of a cursor without its rows and its statement."""
+COLUMN_BYTES: Final = 600
 
 
 class Cursor(msgspec.Struct, eq=False):
@@ -69,9 +73,25 @@ class Cursor(msgspec.Struct, eq=False):
     created_us: int = 0
     position: int = 0
     first: int = 1
+    _account: LastingAccount | None = None
+    _fixed_bytes: int = CURSOR_BYTES
+    _batch_bytes: int = 0
+    """The memory of the last batch, to which the paused query still refers."""
 
     def __post_init__(self) -> None:
         self.depth = len(self.block.savepoints)
+        self._fixed_bytes += COLUMN_BYTES * len(self.columns)
+
+    def settle(self, more_bytes: int = 0) -> None:
+        """Count what the cursor keeps until it is used again, including `more_bytes` from now on. Raises 53200."""
+        self._fixed_bytes += more_bytes
+        if self._account is None:
+            self._account = self.new_account()
+        try:
+            self._account.pin_total(self._fixed_bytes + self._batch_bytes + self.rows.shrink())
+        except BaseException:
+            self.broken = True  # It may have moved past rows that the client did not get.
+            raise
 
     @property
     def read_count(self) -> int:
@@ -80,7 +100,11 @@ class Cursor(msgspec.Struct, eq=False):
 
     async def fetch(self, node: ast.FetchCursor) -> list[Row]:
         """Move the cursor, and return the rows that it passes. Raise 53200 if they do not fit in memory."""
-        numbers = await self.move(node)
+        rows = await self._rows_at(await self._move(node))
+        self.settle()
+        return rows
+
+    async def _rows_at(self, numbers: range) -> list[Row]:
         if len(numbers) <= 1:
             return [self.rows[number - self.first] for number in numbers]
         first = min(numbers[0], numbers[-1]) - self.first
@@ -100,6 +124,11 @@ class Cursor(msgspec.Struct, eq=False):
 
     async def move(self, node: ast.FetchCursor) -> range:
         """Return the numbers of the rows that a FETCH or MOVE passes. Raise 55000 for a forbidden direction."""
+        numbers = await self._move(node)
+        self.settle()
+        return numbers
+
+    async def _move(self, node: ast.FetchCursor) -> range:
         self._drop_passed_rows()
         count = node.count
         match node.direction:
@@ -185,9 +214,12 @@ class Cursor(msgspec.Struct, eq=False):
         """Read up to row number `until`, or all rows for None."""
         while self.stream is not None and (until is None or self.read_count < until):
             try:
-                self.rows.extend(await anext(self.stream))
+                batch = await anext(self.stream)
+                self._batch_bytes = rows_bytes(batch)
+                self.rows.extend(batch)
             except StopAsyncIteration:
                 self.stream = None
+                self._batch_bytes = 0
             except BaseException:
                 self.broken = True  # otherwise the query would seem to have no more rows
                 raise
@@ -196,17 +228,20 @@ class Cursor(msgspec.Struct, eq=False):
         """Read all remaining rows. This is done before the transaction writes, so that the cursor does not
         see the write.
         """
-        await self._read(None)
+        if self.stream is not None:
+            await self._read(None)
+            self.settle()
 
     async def read_ahead(self) -> None:
         """Read the first rows now, so that a short result stays available even if garbage collection removes its
         snapshot's data.
         """
         await self._read(READ_AHEAD_ROWS)
+        self.settle()
 
     async def persist(self) -> None:
         """Materialize a WITH HOLD cursor before its transaction commits."""
-        await self._read(None)
+        await self.materialize()
         self.persisted = True
         self.depth = 0
 

@@ -21,11 +21,11 @@ from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.accounts import PART_ROWS, LastingAccount
-from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.sizes import rows_bytes, value_bytes
 from txndb.sql.executor.spill.stores import RowStore, as_list
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
-from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.queries.cursors import CURSOR_BYTES, Cursor
 from txndb.sql.session.queries.prepared import PreparedStatement
 
 
@@ -53,9 +53,20 @@ class Portal(msgspec.Struct, eq=False):
     _is_materialized: bool = False
     tag: str = "SELECT 0"
     """The command tag, whose row count is replaced in each result."""
+    _account: LastingAccount | None = None
+    _fixed_bytes: int = 0
 
     def __post_init__(self) -> None:
         self.columns = self.prepared.columns
+        if self.name:
+            self._fixed_bytes = CURSOR_BYTES + value_bytes((self.name, *self.params))
+            self._count(0, may_refuse=True)
+
+    def _count(self, size: int, *, may_refuse: bool) -> None:
+        """Count what the portal keeps until it is used again, where `size` is the memory of its rows."""
+        if self._account is None:
+            self._account = self.new_account()
+        self._account.pin_total(self._fixed_bytes + size, may_refuse=may_refuse)
 
     def begin(
         self,
@@ -120,6 +131,10 @@ class Portal(msgspec.Struct, eq=False):
         self.buffer = self.buffer[count:]
         self.returned_count += len(rows)
         self.current_row = rows[-1:] if len(rows) == max_rows else []
+        if max_rows or self._account is not None:
+            # A paused query still refers to its last batch. The statement may have committed, so it must not fail.
+            kept_rows = self.current_row if self.done else rows
+            self._count(rows_bytes(self.buffer) + rows_bytes(kept_rows), may_refuse=False)
         verb, _, number = self.tag.rpartition(" ")
         tag = f"{verb} {len(rows)}" if number.isdigit() else self.tag
         return Result(tag, self.columns, rows, suspended=bool(self.buffer) or not self.done)
@@ -141,6 +156,7 @@ class Portal(msgspec.Struct, eq=False):
         cursor.rows.extend(self.current_row + self.buffer)
         cursor.first = self.returned_count + 1 - len(self.current_row)
         cursor.position = cursor.first if self.returned_count else 0
+        cursor.settle(self._fixed_bytes)
         return cursor
 
     async def materialize(self) -> None:
@@ -155,6 +171,7 @@ class Portal(msgspec.Struct, eq=False):
         failure = None
         try:
             await rows.fill(stream)
+            rows.shrink()
             self._rows_ahead = 1
         except SqlError as error:
             failure = error

@@ -2,15 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+import re
+from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from functools import partial
+from sys import getsizeof
+from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import SqlType, array_of, type_by_oid
+
+STATEMENT_BYTES: Final = 1500
+"""The memory of a prepared statement without its text, its columns, its syntax tree and its plan."""
+COLUMN_BYTES: Final = 150
+SYNTAX_BYTES_MIN: Final = 8192
+SYNTAX_BYTES_PER_CHAR: Final = 50
+"""The memory of a syntax tree and a plan, for each character outside strings."""
+_STRINGS: Final = re.compile(r"'[^']*'|\$(\w{0,20})\$(?s:.*?)(?:\$\1\$|\Z)")
+_EXAMINED_CHARS: Final = 1_000_000
+
+
+def syntax_bytes(text: str) -> int:
+    """Estimate the memory of a statement's syntax tree and plan, from the beginning of its text."""
+    examined = _STRINGS.sub("'", text[:_EXAMINED_CHARS] + "'")
+    return getsizeof(text) + SYNTAX_BYTES_MIN + SYNTAX_BYTES_PER_CHAR * len(examined)
 
 
 class ConstrainedParameter(NamedTuple):
@@ -39,6 +59,7 @@ class PreparedStatement:
     """A prepared statement: its text, syntax and the types that were described to the client."""
 
     __slots__ = (
+        "_charges",
         "columns",
         "constrained",
         "created_us",
@@ -60,6 +81,21 @@ class PreparedStatement:
         self.constrained: Sequence[ConstrainedParameter] = ()
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns that were described to the client, if any."""
+        self._charges: tuple[object, ...] = ()
+
+    def count_in(self, holdings: Holdings, syntax_charges: MutableMapping[int, Charge]) -> None:
+        """Count the statement's memory for as long as it exists. Raises 53200 if the statement has a name.
+
+        A syntax tree that several sessions share is counted once, in `syntax_charges`.
+        """
+        charge = partial(holdings.charge, MemoryKind.PREPARED_STATEMENTS, may_refuse=bool(self.name))
+        node = self.source.node
+        shared = syntax_charges.get(id(node))
+        if shared is None:
+            shared = syntax_charges[id(node)] = charge(syntax_bytes(self.text))
+        size = STATEMENT_BYTES + getsizeof(self.name) + getsizeof(self.text)
+        size += COLUMN_BYTES * (len(self.columns or ()) + len(self.param_types))
+        self._charges = node, shared, charge(size)  # The tree must keep its identity.
 
     def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the parameter types and result columns that planning found."""
@@ -87,6 +123,8 @@ class PreparedStatements:
     def __init__(self) -> None:
         self.by_message: dict[str, PreparedStatement] = {}
         self.by_statement: dict[str, PreparedStatement] = {}
+        self.on_deallocate: Callable[[str], object] = lambda name: None
+        """Tells the connection that SQL has removed a statement which a Parse message had prepared."""
 
     def find(self, name: str) -> PreparedStatement | None:
         """Return the statement that EXECUTE refers to by `name`."""
@@ -107,12 +145,16 @@ class PreparedStatements:
 
     def deallocate(self, name: str) -> None:
         """Deallocate one statement, or raise 26000 if there is none."""
-        if self.by_statement.pop(name, None) is None and self.by_message.pop(name, None) is None:
+        if self.by_statement.pop(name, None) is not None:
+            return
+        if self.by_message.pop(name, None) is None:
             raise sql_error(
                 SqlState.INVALID_SQL_STATEMENT_NAME, f'prepared statement "{name}" does not exist'
             )
+        self.on_deallocate(name)
 
     def clear(self) -> None:
         """Deallocate all prepared statements, for DEALLOCATE ALL."""
         self.by_statement.clear()
-        self.by_message.clear()
+        while self.by_message:
+            self.on_deallocate(self.by_message.popitem()[0])
