@@ -1,4 +1,4 @@
-"""Whatever a session can hold counts against the node's budget, and a shortage falls on the role with most (rule A5)."""
+"""Whatever a session can hold counts against the node's budget, and a shortage falls on the largest role (rule A5)."""
 
 from __future__ import annotations
 

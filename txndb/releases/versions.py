@@ -158,6 +158,8 @@ class Since:
     COLLATED_REFERENCES: Final = 14
     """A foreign key may use a unique index that gives a column another collation."""
 
+    SURVEYED_DEADLOCKS: Final = 15
+    """Nodes find deadlocks between advisory locks in their surveys of sessions, so waits are no longer stored."""
     FALLING_CLOCK_BOUND: Final = 15
     """Members lower the clock error bound, and number its changes (rule A4)."""
     HANDOVER_IN_PIECES: Final = 15

@@ -81,8 +81,10 @@ class LockWaits:
     yield_policy = YieldPolicy.NEVER
     statement_id = 0
     """Identifies the running statement in reports of lock waits."""
-    blocked_ddl_age = 0
-    """The age of the last DDL that has had to wait for this transaction's use of the catalog (rule D2)."""
+    blocked_ddl_ages: tuple[int, ...] = ()
+    """The ages of the last DDL transactions that have had to wait for this one's use of the catalog (rule D2)."""
+    locks_catalog = False
+    """Whether this is DDL that holds the catalog's version row."""
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""

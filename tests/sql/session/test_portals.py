@@ -260,7 +260,7 @@ def test_unfetched_rows_of_a_portal_spill_before_the_transaction_writes() -> Non
         session.bind("rest", "all")
         first = await session.run_portal("rest", 1)
         await session.execute("UPDATE t SET a = -a")
-        assert budget.bytes_by_kind[MemoryKind.RESULT] < 2000
+        assert session.holdings.reservation(MemoryKind.RESULT).spillable_bytes < 2000
         assert first.rows + (await session.run_portal("rest")).rows == ROWS
 
     run_async(run())

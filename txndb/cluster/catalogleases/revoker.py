@@ -56,6 +56,7 @@ class Revoker:
             version = await raise_version(ddl)
             # From now on transactions may wait for this DDL to get a lease, which no probe finds (K9).
             ddl.waits.grace_us = 0
+            ddl.waits.locks_catalog = True
             await self._check_read_set(ddl, lease, version - 1)
             revocation.log_changes(version)
             not_before = lease.not_before

@@ -24,6 +24,8 @@ from txndb.txn.locks import yielding
 
 CHANGED: Final = "a schema change affected an object that the transaction uses"
 USERS_POLL_S: Final = 0.002
+BLOCKED_DDL_MAX: Final = 64
+"""A transaction remembers about this many DDL transactions that have waited for it, to find deadlocks with them."""
 CHECK_TURNS: Final = 50
 """A waiting DDL validates its locks once in this many polls, as that costs a request to every range it locked."""
 
@@ -69,10 +71,7 @@ class Users:
             and user.uses(single_objects)
             and user.not_after >= earliest
         }
-        blockers = self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), local_ddl)
-        for attempt in blockers:
-            attempt.waits.blocked_ddl_age = age[0]
-        return bool(blockers)
+        return bool(self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), age, local_ddl))
 
     def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
         """Return the age of the oldest user of these leases that has yet to send its commit."""
@@ -99,7 +98,7 @@ class Users:
             }
 
         self._table.close_objects(number, objects)
-        used_ts = await self._resolve_conflicts(find_conflicts, local_ddl)
+        used_ts = await self._resolve_conflicts(find_conflicts, age, local_ddl)
         self._table.end_objects(number, objects, used_ts)
         return used_ts
 
@@ -115,12 +114,12 @@ class Users:
             }
 
         self._table.revoke(number)
-        used_ts = await self._resolve_conflicts(find_conflicts, local_ddl)
+        used_ts = await self._resolve_conflicts(find_conflicts, age, local_ddl)
         self._table.end_revoked(number, used_ts)
         return used_ts
 
     async def _resolve_conflicts(
-        self, find_conflicts: Callable[[], Mapping[Age, Conflict]], local_ddl: Transaction | None
+        self, find_conflicts: Callable[[], Mapping[Age, Conflict]], age: Age, local_ddl: Transaction | None
     ) -> Timestamp:
         """Wound or wait for the transactions that `find_conflicts` reports, until none of them can still commit.
 
@@ -128,14 +127,16 @@ class Users:
         """
         polls = 0
         since_us = self._node.env.time.monotonic_us()
-        while self._wound_users(find_conflicts(), local_ddl):
+        while self._wound_users(find_conflicts(), age, local_ddl):
             await asyncio.sleep(USERS_POLL_S)
             polls += 1
             if local_ddl is not None and polls % CHECK_TURNS == 0:
                 await check_ddl_may_wait(self._node, local_ddl, since_us)
         return self._latest_use.upper_bound()
 
-    def _wound_users(self, conflicts: Mapping[Age, Conflict], local_ddl: Transaction | None) -> list[Attempt]:
+    def _wound_users(
+        self, conflicts: Mapping[Age, Conflict], age: Age, local_ddl: Transaction | None
+    ) -> list[Attempt]:
         """Wound the users that lose to the DDL, and return those that it must wait for."""
         if not conflicts:
             return []
@@ -148,6 +149,11 @@ class Users:
             elif conflict is not None:
                 yielding.on_obstruction(self._node, attempt)
                 blockers.append(attempt)
+                if age[0] not in attempt.waits.blocked_ddl_ages:
+                    attempt.waits.blocked_ddl_ages = (
+                        *attempt.waits.blocked_ddl_ages[-BLOCKED_DDL_MAX:],
+                        age[0],
+                    )
         return blockers
 
     def _unexpired_users(self, leases: list[HeldLease]) -> list[UserLease]:

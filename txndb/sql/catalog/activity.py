@@ -93,9 +93,15 @@ class SessionState(msgspec.Struct, kw_only=True):
     asking: int = 0
     """A number that identifies the lock request on which the session is waiting, or 0 if there is none."""
     defining: bool = False
-    """Whether the session is committing DDL, which may wait for any older transaction (rule D2)."""
+    """Whether the session is committing DDL, which waits for older users of what it changes (rule D2)."""
     blocked_ddl_age: int = 0
     """The `age` of the last DDL that has had to wait for this transaction."""
+    blocked_ddl_ages: tuple[int, ...] = ()
+    """The same for all recent DDL. A node of an older release reports neither this nor the next two fields."""
+    locks_catalog: bool = False
+    """Whether its DDL holds the catalog's version row, so that no node can acquire a catalog lease."""
+    awaits_catalog: bool = False
+    """Whether it waits for its node to acquire a catalog lease."""
     has_only_read: bool = False
     """Whether the transaction could yield its locks (rule K10)."""
     is_queued: bool = False
@@ -162,24 +168,37 @@ class ClusterActivity(msgspec.Struct):
                 found[one.process_id] += [other for other in conflicting if other != one.process_id]
         return found
 
-    def deadlocked(self) -> list[int]:
-        """Return the process ids of the sessions to abort in order to break all deadlocks.
-
-        In each cycle of waits, the victim is the READ COMMITTED transaction that began last among those waiting for a
-        lock.
-        """
+    def waits(self) -> dict[int, list[int]]:
+        """Like `blocking`, but add the waits of DDL for the users of an object, and those for a catalog lease."""
         waits = self.blocking()
-        owners = self.by_attempt()
-        for one in owners.values():
-            if one.defining:
+        committing_ddl = {one.age: one.process_id for one in self.sessions if one.defining}
+        catalog_lockers = [one for one in self.sessions if one.locks_catalog]
+        for one in self.sessions:
+            for age in dict.fromkeys((one.blocked_ddl_age, *one.blocked_ddl_ages)):
+                if age in committing_ddl:
+                    waits[committing_ddl[age]].append(one.process_id)
+            if one.awaits_catalog:  # An older transaction wounds the DDL instead (rule D6).
                 waits[one.process_id] += [
-                    other.process_id for other in owners.values() if other.age < one.age
+                    ddl.process_id for ddl in catalog_lockers if not 0 < one.age <= ddl.age
                 ]
+        return waits
+
+    def deadlocked(self) -> list[int]:
+        """Return the process ids of the sessions whose waits must fail in order to break all deadlocks.
+
+        Wound-wait breaks every cycle, unless it has a wait for an advisory lock or a READ COMMITTED wait for a row. The
+        victim is the transaction that began last among the latter, or else the advisory waiter with the highest process
+        id. Nodes of older releases choose the same victims.
+        """
+        waits = self.waits()
+        by_attempt = sorted(self.by_attempt().items(), reverse=True)
+        candidates = [one.process_id for _, one in by_attempt if one.no_wound and one.asking]
+        candidates += sorted((one.process_id for one in self.sessions if one.wants), reverse=True)
         victims = []
-        for _, one in sorted(owners.items(), reverse=True):
-            if one.no_wound and one.asking and _is_in_cycle(one.process_id, waits):
-                victims.append(one.process_id)
-                waits[one.process_id] = []
+        for process_id in candidates:
+            if _is_in_cycle(process_id, waits):
+                victims.append(process_id)
+                waits[process_id] = []
         return victims
 
 

@@ -17,7 +17,7 @@ from txndb.sql.session.api import Notice
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.redaction import for_log
-from txndb.sql.session.registry import PendingWait
+from txndb.sql.session.registry import PatientWait, PendingWait
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.session.transactions import Transactions
@@ -78,7 +78,7 @@ class BackendStatus:
         assign_tenant(self._context, catalog)
 
     def _open_block(self) -> Block | None:
-        block = self._transactions.current or cast(Block | None, self._context.info.running)
+        block = self._transactions.latest
         return block if block is not None and (block.lease or block is self._transactions.current) else None
 
     def state(self) -> SessionState:
@@ -116,6 +116,7 @@ class BackendStatus:
             snapshots=self.shared_snapshots(),
             slots=info.slots,
             is_walsender=self.is_walsender,
+            awaits_catalog=guard.awaits_lease,
         )
         if block is not None and (txn := block.txn) is not None:
             report.transaction_us = txn.start_wall_us
@@ -123,7 +124,9 @@ class BackendStatus:
             report.age = txn.age[0]
             report.no_wound = txn.no_wound
             report.asking = txn.waits.pending_request
-            report.blocked_ddl_age = txn.waits.blocked_ddl_age
+            report.blocked_ddl_ages = txn.waits.blocked_ddl_ages
+            report.blocked_ddl_age = (0, *report.blocked_ddl_ages)[-1]
+            report.locks_catalog = txn.waits.locks_catalog
             report.has_only_read = bool(txn.waits.yield_policy)
             report.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
@@ -137,19 +140,23 @@ class BackendStatus:
             self.slot_snapshots if block is None or block.state.is_aborted else block.shared_snapshots or {}
         )
 
-    def no_wound_request(self) -> tuple[bytes, int] | None:
-        """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
-        else None.
-
-        Such a transaction waits for a lock's holder instead of wounding (aborting) it, so it can be part of a deadlock.
-        """
+    def patient_wait(self) -> PatientWait | None:
+        """Return the session's wait if it never wounds its blocker, and others could be waiting for the session."""
         block = self._open_block()
         txn = block.txn if block is not None else None
-        return (
-            (txn.attempt_id, txn.waits.pending_request)
-            if txn is not None and txn.no_wound and txn.waits.pending_request
-            else None
-        )
+        locks = self._context.locks
+        if locks.wanted is not None:
+            return PatientWait(b"", locks.wait_number) if txn is not None or locks.holds_any else None
+        if txn is not None and txn.no_wound and txn.waits.pending_request:
+            return PatientWait(txn.attempt_id, txn.waits.pending_request)
+        return None
+
+    def fail_wait(self, error: TxndbError) -> None:
+        """End the session's patient wait with `error`."""
+        if self._context.locks.wanted is not None:
+            self._context.locks.fail_wait(error)
+        else:
+            self._guard.interrupt(error)
 
     def unexplained_wait(self) -> PendingWait | None:
         """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
@@ -223,10 +230,6 @@ class BackendStatus:
 
     def _note_survivors(self, is_scratch: bool) -> None:
         self._survived_bytes[is_scratch] = self._lasting_bytes(is_scratch)
-
-    def interrupt(self, error: TxndbError) -> None:
-        """End the running statement with `error`."""
-        self._guard.interrupt(error)
 
     def signal(self, *, terminate: bool) -> None:
         """Cancel the running statement, or terminate the session.

@@ -502,11 +502,15 @@ class Block:
 
     async def _wait_for_lease(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
         """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
+        task = asyncio.current_task()
+        self.services.lease_waiters.add(task)
         try:
             async with asyncio.timeout(self.lock_wait_us / 1e6 if self.lock_wait_us else None):
                 return await waiting
         except TimeoutError:
             raise LockTimeoutError(detail="It waited for the catalog, which is being changed.") from None
+        finally:
+            self.services.lease_waiters.discard(task)
 
     def check_lease(self) -> None:
         """Raise a retryable error unless the catalog lease covers the data that was read. Call this before returning

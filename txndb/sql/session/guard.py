@@ -79,6 +79,11 @@ class Guard:
         return self._task is not None or self._interrupt_batched is not None
 
     @property
+    def awaits_lease(self) -> bool:
+        """Whether the running statement waits for a catalog lease."""
+        return self._task is not None and self._task in self._context.services.lease_waiters
+
+    @property
     def can_interrupt(self) -> bool:
         """Whether a statement is running in its own task, and has not been interrupted yet."""
         return self._task is not None and self._interrupt_reason is None

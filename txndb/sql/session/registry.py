@@ -35,6 +35,14 @@ class PendingWait(NamedTuple):
     request_number: int = 0
 
 
+class PatientWait(NamedTuple):
+    """Identifies a wait that wound-wait does not end: one for an advisory lock, or for a row under READ COMMITTED."""
+
+    attempt: bytes
+    """The waiting attempt, or nothing for an advisory lock."""
+    number: int
+
+
 class RegisteredSession(Holder, Protocol):
     """A session as other sessions see it."""
 
@@ -55,19 +63,17 @@ class RegisteredSession(Holder, Protocol):
     def shared_snapshots(self) -> dict[str, int]:
         """Return the timestamps of the snapshots that the open transaction has exported or imported, by identifier."""
 
-    def no_wound_request(self) -> tuple[bytes, int] | None:
-        """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
-        else None.
-        """
+    def patient_wait(self) -> PatientWait | None:
+        """Return the session's wait if it never wounds its blocker, and others could be waiting for the session."""
+
+    def fail_wait(self, error: TxndbError) -> None:
+        """End the session's patient wait with `error`."""
 
     def unexplained_wait(self) -> PendingWait | None:
         """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
 
     def explain_wait(self, notice: Notice) -> None:
         """Tell the client why its statement waits, once for each statement."""
-
-    def interrupt(self, error: TxndbError) -> None:
-        """End the running statement with `error`."""
 
     def signal(self, *, terminate: bool) -> None:
         """Cancel the running statement or terminate the session."""
@@ -89,7 +95,7 @@ class Sessions:
     def __init__(self) -> None:
         self.here: dict[RegisteredSession, None] = {}
         self.peers: Peers | None = None
-        self._waiting: dict[RegisteredSession, tuple[bytes, int]] = {}
+        self._waiting: dict[RegisteredSession, PatientWait] = {}
         self._tenants_version = 0
 
     def update_tenants(self, catalog: Catalog | None) -> None:
@@ -126,11 +132,11 @@ class Sessions:
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
 
     def has_stuck_request(self) -> bool:
-        """Return whether a READ COMMITTED session still waits for the same lock request as at the last call, about a
-        second ago. If so, it may be deadlocked.
+        """Return whether a session is in the same patient wait as at the last call, about a second ago. If so, it may
+        be deadlocked.
         """
         before = self._waiting
-        self._waiting = {session: request for session in self.here if (request := session.no_wound_request())}
+        self._waiting = {session: request for session in self.here if (request := session.patient_wait())}
         return any(before.get(session) == request for session, request in self._waiting.items())
 
     async def end_deadlocks(self, contention: ContentionLog) -> None:
@@ -141,15 +147,15 @@ class Sessions:
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()
-        blocking = survey.blocking()
+        blocking = survey.waits()
         for session, request in waiting.items():
-            if session.process_id in victims and session.no_wound_request() == request:
+            if session.process_id in victims and session.patient_wait() == request:
                 blockers = ", ".join(map(str, blocking[session.process_id]))
-                detail = f"Process {session.process_id} waits for a row; blocked by process {blockers}."
-                session.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
-                attempt_id, _ = request
+                wanted = "a row" if request.attempt else "an advisory lock"
+                detail = f"Process {session.process_id} waits for {wanted}; blocked by process {blockers}."
+                session.fail_wait(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
                 for lock in survey.locks:
-                    if lock.attempt == attempt_id and lock.conflict is not None:
+                    if lock.attempt == request.attempt and lock.conflict is not None:
                         contention.count_abort(lock.conflict)
 
 

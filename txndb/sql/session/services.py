@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from txndb.memory.budget import MemoryBudget
@@ -174,6 +175,8 @@ class SqlServices:
             self.virtual.register_function(function)
         self.sessions = Sessions()
         budget.holders = self.sessions.here
+        self.lease_waiters: set[asyncio.Task[Any] | None] = set()
+        """The tasks that wait for a catalog lease."""
         self.scheduler = Scheduler(monotonic_us)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)

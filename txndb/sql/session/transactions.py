@@ -84,9 +84,14 @@ class Transactions:
         """
         return self._committing is not None and self._committing.is_sealed
 
+    @property
+    def latest(self) -> Block | None:
+        """The transaction that is open or committing, or else the last one, which may have ended."""
+        return self.current or self._committing or cast(Block | None, self.context.info.running)
+
     def holds_locks(self) -> bool:
         """Whether the session has advisory locks, or a transaction that has begun to take row locks."""
-        block = self.current or self._committing or cast(Block | None, self.context.info.running)
+        block = self.latest
         if block is not None and block.txn is not None and block.lease is not None:
             return True
         return self.context.locks.advisory_lease is not None

@@ -64,14 +64,11 @@ def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
 def _idle_blockers(survey: ClusterActivity, now_us: int) -> dict[int, SessionState]:
     """Map process ids to an idle transaction that they wait for, directly or behind other waiting sessions."""
     waiters: dict[int, list[int]] = {session.process_id: [] for session in survey.sessions}
-    for process_id, blockers in survey.blocking().items():
+    for process_id, blockers in survey.waits().items():
         for blocker in blockers:
             waiters[blocker].append(process_id)
-    committing_ddl = {session.age: session.process_id for session in survey.sessions if session.defining}
     causes: dict[int, SessionState] = {}
     for session in survey.sessions:
-        if session.blocked_ddl_age in committing_ddl:
-            waiters[session.process_id].append(committing_ddl[session.blocked_ddl_age])
         if session.state.startswith("idle in transaction") and now_us - session.changed_us >= IDLE_US_MIN:
             causes[session.process_id] = session
     reached = list(causes)

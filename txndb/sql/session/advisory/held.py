@@ -15,7 +15,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, sql_error
+from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
@@ -24,9 +24,7 @@ from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionI
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 POLL_INTERVAL_S: Final = 1.0
-"""How often a session that waits for a lock checks for a dead holder or a deadlock, since neither sends a
-notification.
-"""
+"""How often a session that waits for a lock checks for a dead holder, which sends no notification."""
 HELD_MAX: Final = 10_000
 LOCK_BYTES: Final = 320
 
@@ -39,6 +37,7 @@ class AdvisoryWaiter:
 
     def __init__(self, is_in_turn: Callable[[], bool]) -> None:
         self.free = asyncio.Event()
+        self.failure: TxndbError | None = None
         self._is_in_turn = is_in_turn
 
     def take(self, notification: Notification) -> None:
@@ -79,6 +78,19 @@ class AdvisoryLocks:
         """Whether the open transaction has released a lock, and so must keep the lease until it commits."""
         self.wanted: tuple[bytes, bool] | None = None
         """The lock that the session is waiting for."""
+        self.wait_number = 0
+        """Identifies that wait."""
+        self._waiter: AdvisoryWaiter | None = None
+
+    @property
+    def holds_any(self) -> bool:
+        return bool(self._acquisition_numbers)
+
+    def fail_wait(self, error: TxndbError) -> None:
+        """Make the function that waits for a lock raise `error`, which PL/pgSQL may catch."""
+        assert self._waiter is not None
+        self._waiter.failure = error
+        self._waiter.free.set()
 
     def held(self) -> list[tuple[bytes, bool]]:
         """Return (name, shared) for each held lock."""
@@ -156,8 +168,7 @@ class AdvisoryLocks:
             return False
         except BaseException as error:
             releasing = table.release_locks([(request.name, number)])
-            if waits:
-                table.host.spawn(table.forget_wait(session_id), "advisory locks")
+            table.forget_wait(session_id)
             self._release_lease()
             # The session leaves the queue before the client sees the error.
             if isinstance(error, LockTimeoutError | RetryError | SqlError):
@@ -169,23 +180,21 @@ class AdvisoryLocks:
         notifications = self._notifications
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
-        holds_locks = bool(self._acquisition_numbers)
+        holds_locks = self.holds_any
 
         def is_in_turn() -> bool:
-            # A shared request or a holder may pass the queue, and only a holder can be part of a deadlock.
+            # A shared request or a holder may pass the queue.
             return request.shared or holds_locks or not table.is_behind_local_waiter(holder)
 
-        waiter = AdvisoryWaiter(is_in_turn)
-        blockers: list[SessionId] = []
+        waiter = self._waiter = AdvisoryWaiter(is_in_turn)
+        self.wait_number = holder.number
         self.wanted = request.name, request.shared
         notifications.begin(NO_DATABASE, request.name.hex(), waiter)
         try:
-            while True:
+            while waiter.failure is None:
                 waiter.free.clear()
-                if is_in_turn():
-                    blockers = await table.take(request.name, holder, waits=True, waited=bool(blockers))
-                    if not blockers:
-                        return
+                if is_in_turn() and not await table.take(request.name, holder, waits=True):
+                    return
                 left_s = until_s - clock()
                 if left_s <= 0:
                     raise LockTimeoutError
@@ -193,16 +202,15 @@ class AdvisoryLocks:
                     async with asyncio.timeout(min(left_s, POLL_INTERVAL_S)):
                         await waiter.free.wait()
                 except TimeoutError:
-                    if holds_locks and await table.is_deadlock_victim(holder.session, blockers):
-                        raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
                     if left_s <= POLL_INTERVAL_S:
                         until_s = clock()  # The event loop rounds timers, so this one may have fired early.
                 self._check_not_yielded()
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
                     await txn.check()
+            raise waiter.failure
         finally:
-            self.wanted = None
+            self.wanted = self._waiter = None
             table.end_wait(holder)
             notifications.end(NO_DATABASE, request.name.hex(), waiter)
 

@@ -4,7 +4,7 @@
 |---|---|
 | LOCKS + name | the sessions that hold the lock or wait for it |
 | LEASE_PREFIX + node | the lease under which that node's sessions hold their locks |
-| WAITS + session | the lock that the session waits for |
+| WAITS + session | below cluster version 15, the lock that the session waits for, by which older nodes find deadlocks |
 
 A node whose sessions hold advisory locks renews its lease every few seconds. A dead node's locks are
 free once its lease expires or it starts a new one.
@@ -52,8 +52,6 @@ JOINING_LEFT_US: Final = 8_000_000
 can happen because it is not renewed while no lock is held.
 """
 RELEASE_RETRY_S: Final = 0.5
-DEADLOCK_SEARCH_STEPS_MAX: Final = 100
-"""The most locks that deadlock detection visits."""
 
 _TRANSIENT_ERRORS: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullError)
 
@@ -182,6 +180,8 @@ class AdvisoryLockTable:
         """Released locks that may still be stored, as (name, acquisition number)."""
         self._predecessors: dict[Holder, Holder | None] = {}
         """Each waiter of this node, with the nearest one ahead of it in the stored queue that has the same lease."""
+        self._recorded_waits: set[SessionId] = set()
+        """The sessions that may have a row under `WAITS`."""
         self._numbers = count(1)
         self._maintenance_task: asyncio.Task[Any] | None = None
 
@@ -256,15 +256,15 @@ class AdvisoryLockTable:
         """Return a new id, unique within this process, for the acquisition or the release of a lock."""
         return next(self._numbers)
 
-    async def take(
-        self, name: bytes, holder: Holder, *, waits: bool, waited: bool = False
-    ) -> list[SessionId]:
+    async def take(self, name: bytes, holder: Holder, *, waits: bool) -> list[SessionId]:
         """Try to acquire a lock. Return the sessions that block it, or an empty list on success.
 
-        With `waits`, a blocked session is stored as a waiter. `waited` says that an earlier call has already done that.
+        With `waits`, a blocked session is stored as a waiter.
         """
         key = LOCKS + name
         own_id = holder.session
+        is_recorded = own_id in self._recorded_waits
+        must_record = not is_recorded and self._kv.version_in_use < Since.SURVEYED_DEADLOCKS
 
         def conflicts(entry: Holder) -> bool:
             return entry.session != own_id and not (holder.shared and entry.shared)
@@ -284,7 +284,8 @@ class AdvisoryLockTable:
                     queue += (holder,)
                 if row != (waiting := LockRow(live_holders, wanted=True, queue=queue)):
                     txn.put(key, _encode(waiting))
-                if not waited:
+                if must_record:
+                    self._recorded_waits.add(own_id)
                     txn.put(session_key(own_id), name)
             else:
                 txn.put(
@@ -297,9 +298,11 @@ class AdvisoryLockTable:
                         )
                     ),
                 )
-                if waited:
+                if is_recorded:
                     txn.delete(session_key(own_id))
             await txn.commit()
+            if not blockers:
+                self._recorded_waits.discard(own_id)
             if blockers and holder in queue:
                 self._predecessors[holder] = _predecessor_of(holder, queue)
             return blockers
@@ -387,9 +390,13 @@ class AdvisoryLockTable:
     def _is_local(self, holder: Holder) -> bool:
         return holder.session.node == self.host.node and holder.incarnation == self.host.incarnation
 
-    async def forget_wait(self, session: SessionId) -> None:
-        """Delete the wait record of a session that has stopped waiting."""
+    def forget_wait(self, session: SessionId) -> None:
+        """Delete the wait record of a session that has stopped waiting, if it has one."""
+        if session in self._recorded_waits:
+            self._recorded_waits.remove(session)
+            self.host.spawn(self._delete_wait(session), "advisory locks")
 
+    async def _delete_wait(self, session: SessionId) -> None:
         async def forget(txn: Txn) -> None:
             txn.delete(session_key(session))
             await txn.commit()
@@ -399,26 +406,3 @@ class AdvisoryLockTable:
         except TxndbError as error:
             log_if_internal(error)
             return  # the stale record only names a waiter that holds nothing
-
-    async def is_deadlock_victim(self, own_id: SessionId, blockers: Sequence[SessionId]) -> bool:
-        """Return whether this session is the victim of a deadlock: the one with the highest id in the cycle."""
-        view = self._kv.snapshot()
-        to_visit = [(session, own_id) for session in blockers]
-        seen: set[SessionId] = set()
-        for _ in range(DEADLOCK_SEARCH_STEPS_MAX):
-            if not to_visit:
-                return False
-            session, highest_id = to_visit.pop()
-            if session == own_id:
-                return highest_id == own_id
-            if session in seen:
-                continue
-            seen.add(session)
-            (name,) = await view.get([session_key(session)])
-            if name is None:
-                continue
-            (data,) = await view.get([LOCKS + name])
-            for holder in () if data is None else _decode_lock(data).holders:
-                if holder.session != session:
-                    to_visit.append((holder.session, max(highest_id, session)))
-        return False
