@@ -158,6 +158,8 @@ class Since:
     COLLATED_REFERENCES: Final = 14
     """A foreign key may use a unique index that gives a column another collation."""
 
+    PRIVATE_DDL: Final = 15
+    """DDL on a session's temporary objects ends no catalog lease of another node (rule D12)."""
     SURVEYED_DEADLOCKS: Final = 15
     """Nodes find deadlocks between advisory locks in their surveys of sessions, so waits are no longer stored."""
     FALLING_CLOCK_BOUND: Final = 15

@@ -45,11 +45,16 @@ async def open_session(
         services.swept.add(found.id)
         try:
             for schema in orphaned_schemas(services, catalog, found.id):
+                session.context.info.temporary = (
+                    schema  # Nobody else can use it, so other nodes need not be asked.
+                )
                 with session.context.identity.acting_as(None, ROOT_ROLE_ID):
                     await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
         except TxndbError as error:
             log_if_internal(error)
             services.swept.discard(found.id)  # the next session tries again
+        finally:
+            session.context.info.temporary = ""
     return session
 
 

@@ -10,6 +10,7 @@ becomes final. A DDL transaction ends the leases for what it changes as the last
 3. It commits above every returned `used_ts` and every expiry not returned.
 
 The holders then acquire a lease on the new version, and carry over the transactions that use no changed object.
+DDL on a session's temporary objects takes these steps only with its own node (D12).
 
 `core.NodeLeases` is the interface for sessions. It assembles these parts:
 
@@ -39,7 +40,7 @@ Invariants (`validate` checks 1, 3, 7 and 8):
    for such a user, the lease is renewed with the user's age (D6). The renewal needs the version row, so it wounds the
    DDL, which restarts and asks again. All users then hold the lease as before (D3: the version is unchanged). A DDL
    that is proposed is not wounded (C3): by then every lease was returned or has expired.
-7. Two versions of one object are never usable at the same timestamp: for the objects that a later version changes, a
+7. Two versions of a permanent object are never usable at the same timestamp: for those that a later version changes, a
    lease on an earlier version ends before the later one was first read.
 8. Every object that a read-write transaction has used is unchanged in its lease's current version (D9).
 

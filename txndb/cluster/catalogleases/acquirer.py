@@ -162,7 +162,7 @@ class Acquirer:
         expiry = make_timestamp(node.clock.time.now_us() + lease_duration_us(node))
         if previous.incarnation != node.incarnation:
             # The previous process's commits may succeed up to that expiry, so returns must cover it (invariant 4).
-            self._latest_use.record(previous.expiry)
+            self._latest_use.inherited_ts = max(self._latest_use.inherited_ts, previous.expiry)
         row = write_own_row(node, txn, previous, max(expiry, previous.expiry))
         return row, decode_counter(version)
 

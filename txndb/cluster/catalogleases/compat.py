@@ -10,11 +10,12 @@ from functools import partial
 
 from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.messages import Revoke
-from txndb.cluster.catalogleases.rows import LeaseRow
+from txndb.cluster.catalogleases.rows import LeaseRow, read_rows
 from txndb.cluster.catalogleases.shares import HeldLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.users import Users
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
+from txndb.txn.api import ReadView
 from txndb.txn.coordinator import Transaction
 
 
@@ -25,6 +26,9 @@ class WholeLeaseRevocation:
         self._ddl = ddl
         self._users = users
         self._calls = calls
+
+    async def read_rows(self, view: ReadView) -> dict[NodeId, LeaseRow]:
+        return await read_rows(view)
 
     async def wait_for_older_users(self, since_us: int) -> None:
         """Do nothing, because old holders cannot be asked in advance."""

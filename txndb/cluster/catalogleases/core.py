@@ -22,10 +22,11 @@ from txndb.cluster.catalogleases.users import CHANGED, Users
 from txndb.cluster.role import NodeRole
 from txndb.errors import InternalError, RetryError
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
+from txndb.releases.versions import Since
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases
 from txndb.sql.catalog.snapshot import Catalog, write_set
-from txndb.sql.catalog.store import load_catalog
+from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.txn.api import ReadView, Txn
 from txndb.txn.coordinator import Transaction
 
@@ -105,6 +106,14 @@ class NodeLeases:
         if lease.held is before and before.number == number:
             raise RetryError(CHANGED)
         return lease
+
+    async def catch_up(self, age: Age | None) -> None:
+        """Wait until the node has a lease on the newest version, even if only private DDL has made that (D12)."""
+        if self._node.version_in_use < Since.PRIVATE_DDL:
+            return
+        version = await read_version(self._node.snapshot())
+        while self._table.current is None or self._table.current.catalog.version < version:
+            await self._acquirer.wait(age)
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
         """Return the catalog as of a historical view (S2)."""

@@ -52,12 +52,20 @@ class Holder:
             self._in_progress.discard((sender, message.request))
 
     async def end_objects(
-        self, number: int, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
+        self,
+        number: int,
+        objects: frozenset[LookupKey],
+        age: Age,
+        *,
+        local_ddl: Transaction | None = None,
+        is_private: bool = False,
     ) -> Timestamp:
         """End this node's leases up to `number` for the objects that a DDL changes, and start acquiring a new lease.
 
         The DDL has already locked the catalog's version row. Return the timestamp that its commit must exceed.
         """
-        used_ts = await self._users.drain_objects(number, objects, age, local_ddl=local_ddl)
+        used_ts = await self._users.drain_objects(
+            number, objects, age, local_ddl=local_ddl, is_private=is_private
+        )
         self._acquirer.start_in_background()  # it waits for the DDL, and then fetches the new version
         return used_ts

@@ -14,6 +14,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.leases import CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.temporary import without_temporary_changes
 from txndb.txn.api import ReadView
 from txndb.txn.reads.snapshots import SnapshotReads
 
@@ -112,8 +113,11 @@ class Installer:
 
 
 def _changed_keys(older: Catalog, newest: Catalog) -> frozenset[LookupKey]:
-    """Return the write set between two catalogs. It is cached, because the simulator validates after every event."""
+    """Return the write set between two catalogs, without temporary objects (D12).
+
+    It is cached, because the simulator validates after every event.
+    """
     keys = newest.derived.get(older.stamp)
     if not isinstance(keys, frozenset):
-        keys = newest.derived[older.stamp] = write_set(older, newest)
+        keys = newest.derived[older.stamp] = write_set(older, without_temporary_changes(older, newest))
     return keys

@@ -10,7 +10,13 @@ from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.messages import ChangeNotice
-from txndb.cluster.catalogleases.rows import LeaseRow, is_own_lease, lease_duration_us, read_rows
+from txndb.cluster.catalogleases.rows import (
+    LeaseRow,
+    is_own_lease,
+    lease_duration_us,
+    read_own_row,
+    read_rows,
+)
 from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
@@ -22,6 +28,7 @@ from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import write_set
 from txndb.sql.catalog.store import log_changes, raise_version
+from txndb.txn.api import ReadView
 from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
 
@@ -60,7 +67,7 @@ class Revoker:
             await self._check_read_set(ddl, lease, version - 1)
             revocation.log_changes(version)
             not_before = lease.not_before
-            rows = await read_rows(ddl)
+            rows = await revocation.read_rows(ddl)
             lease_ends = await gather(
                 [self._end_lease(revocation, holder, row) for holder, row in rows.items()]
             )
@@ -76,9 +83,8 @@ class Revoker:
     def _new_revocation(self, ddl: Transaction, lease: CatalogLease) -> Revocation:
         if self._node.version_in_use < Since.CATALOG_READ_SETS or lease.changes is None:
             return compat.WholeLeaseRevocation(ddl, self._users, self._calls)
-        return ObjectRevocation(
-            self._node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls
-        )
+        kind = PrivateRevocation if lease.is_private else ObjectRevocation
+        return kind(self._node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls)
 
     async def _check_read_set(self, ddl: Transaction, lease: CatalogLease, version: int) -> None:
         """Abort the DDL if another schema change has modified a catalog object that it read (D2, D9).
@@ -126,13 +132,17 @@ class ObjectRevocation:
         self._holder = holder
         self._calls = calls
 
+    async def read_rows(self, view: ReadView) -> dict[NodeId, LeaseRow]:
+        """Read the rows of the leases that have to be ended."""
+        return await read_rows(view)
+
     async def wait_for_older_users(self, since_us: int) -> None:
         """Wait until no node has a transaction that is older than the DDL and uses an object that it changes.
 
         Nodes can still renew their leases meanwhile, because the DDL has not yet locked the version row.
         """
         while True:
-            rows = await read_rows(self._node.snapshot())
+            rows = await self.read_rows(self._node.snapshot())
             waited = await gather(
                 [self._wait_for_holder(holder, row, since_us) for holder, row in rows.items()]
             )
@@ -189,6 +199,19 @@ class ObjectRevocation:
             incarnation=row.incarnation,
             uses=sorted(self._changes, key=str),
             last=last,
+        )
+
+
+class PrivateRevocation(ObjectRevocation):
+    """The same steps for DDL on temporary objects, which only this node uses (D12)."""
+
+    async def read_rows(self, view: ReadView) -> dict[NodeId, LeaseRow]:
+        return {self._node.node: await read_own_row(self._node, view)}
+
+    async def end_own_lease(self, row: LeaseRow) -> Timestamp:
+        ddl = self._ddl
+        return await self._holder.end_objects(
+            row.number, self._changes, ddl.age, local_ddl=ddl, is_private=True
         )
 
 

@@ -49,6 +49,12 @@ async def lock_own_row(node: NodeRole, txn: Txn) -> LeaseRow:
     return LeaseRow(number=0, expiry=Timestamp(0)) if value is None else _decode(value)
 
 
+async def read_own_row(node: NodeRole, view: ReadView) -> LeaseRow:
+    """Read the row of this node, like `lock_own_row`."""
+    (value,) = await view.get([lease_key(node.node)])
+    return LeaseRow(number=0, expiry=Timestamp(0)) if value is None else _decode(value)
+
+
 def write_own_row(node: NodeRole, txn: Txn, previous: LeaseRow, expiry: Timestamp) -> LeaseRow:
     """Replace this node's locked row by one with the next number, and return the new row."""
     row = LeaseRow(previous.number + 1, expiry, node.incarnation)

@@ -15,7 +15,7 @@ from txndb.sql.catalog.snapshot import Catalog, write_set
 class LatestUse:
     """Tracks the highest timestamp at which this node's leases may have been used (D4)."""
 
-    __slots__ = ("clock", "recorded_ts")
+    __slots__ = ("clock", "inherited_ts", "recorded_ts")
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -23,13 +23,16 @@ class LatestUse:
         """The highest reported timestamp of use. It covers transactions that the clock may not have passed yet: those
         that did no commit wait, or whose outcome is unknown.
         """
+        self.inherited_ts = Timestamp(0)
+        """The expiry of the lease of the node's previous process, whose commits may succeed until then."""
 
-    def record(self, at: Timestamp) -> None:
-        self.recorded_ts = max(self.recorded_ts, at)
+    def upper_bound(self, *, is_private: bool = False) -> Timestamp:
+        """Return a timestamp at or above that of every finished transaction that used this node's leases.
 
-    def upper_bound(self) -> Timestamp:
-        """Return a timestamp at or above that of every finished transaction that used this node's leases."""
-        return max(self.clock.latest(), self.clock.now(), self.recorded_ts)
+        With `is_private`, leave out the previous process, which cannot have used this one's temporary objects.
+        """
+        bound = max(self.clock.latest(), self.clock.now(), self.recorded_ts)
+        return bound if is_private else max(bound, self.inherited_ts)
 
 
 class HeldLease:

@@ -82,7 +82,13 @@ class Users:
         return min((age for age in ages if age in running and age not in excluding), default=None)
 
     async def drain_objects(
-        self, number: int, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
+        self,
+        number: int,
+        objects: frozenset[LookupKey],
+        age: Age,
+        *,
+        local_ddl: Transaction | None = None,
+        is_private: bool = False,
     ) -> Timestamp:
         """End the leases up to `number` for these objects only, wounding or waiting for their users (D9).
 
@@ -98,7 +104,8 @@ class Users:
             }
 
         self._table.close_objects(number, objects)
-        used_ts = await self._resolve_conflicts(find_conflicts, age, local_ddl)
+        await self._resolve_conflicts(find_conflicts, age, local_ddl)
+        used_ts = self._latest_use.upper_bound(is_private=is_private)
         self._table.end_objects(number, objects, used_ts)
         return used_ts
 
@@ -114,17 +121,15 @@ class Users:
             }
 
         self._table.revoke(number)
-        used_ts = await self._resolve_conflicts(find_conflicts, age, local_ddl)
+        await self._resolve_conflicts(find_conflicts, age, local_ddl)
+        used_ts = self._latest_use.upper_bound()
         self._table.end_revoked(number, used_ts)
         return used_ts
 
     async def _resolve_conflicts(
         self, find_conflicts: Callable[[], Mapping[Age, Conflict]], age: Age, local_ddl: Transaction | None
-    ) -> Timestamp:
-        """Wound or wait for the transactions that `find_conflicts` reports, until none of them can still commit.
-
-        Return a timestamp at or above every commit that they made.
-        """
+    ) -> None:
+        """Wound or wait for the transactions that `find_conflicts` reports, until none of them can still commit."""
         polls = 0
         since_us = self._node.env.time.monotonic_us()
         while self._wound_users(find_conflicts(), age, local_ddl):
@@ -132,7 +137,6 @@ class Users:
             polls += 1
             if local_ddl is not None and polls % CHECK_TURNS == 0:
                 await check_ddl_may_wait(self._node, local_ddl, since_us)
-        return self._latest_use.upper_bound()
 
     def _wound_users(
         self, conflicts: Mapping[Age, Conflict], age: Age, local_ddl: Transaction | None

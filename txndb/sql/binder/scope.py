@@ -21,6 +21,7 @@ from txndb.sql.catalog.definitions import Node, Reference, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import member_relation, schemas_before
 from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
@@ -401,6 +402,14 @@ class BindContext:
                 return virtual
             found = self.catalog.schema(schema, self.info.database_id)
             if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
+                if (
+                    schema.startswith(PREFIX) and schema != self.info.temporary
+                ):  # Its definition may be outdated (D12).
+                    raise sql_error(
+                        SqlState.FEATURE_NOT_SUPPORTED,
+                        "cannot access temporary tables of other sessions",
+                        position=name.pos,
+                    )
                 return relation
         if (member := member_relation(self.naming, name.parts)) is not None:
             return member

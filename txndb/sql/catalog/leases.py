@@ -39,7 +39,16 @@ class CatalogLease:
     as possible.
     """
 
-    __slots__ = ("_not_after", "catalog", "changes", "not_before", "noted", "planned", "version")
+    __slots__ = (
+        "_not_after",
+        "catalog",
+        "changes",
+        "is_private",
+        "not_before",
+        "noted",
+        "planned",
+        "version",
+    )
 
     def __init__(
         self,
@@ -62,6 +71,8 @@ class CatalogLease:
         """The catalog look-ups whose results the transaction's own DDL changes. It is set when the transaction is about
         to commit.
         """
+        self.is_private = False
+        """Whether those changes concern only the session's own temporary objects (rule D12)."""
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the transaction depends on any of these catalog look-ups."""
@@ -131,6 +142,9 @@ class CatalogLeases(Protocol):
         Raise `RetryError` if a catalog object that the transaction has used is different in that version (rule D9).
         """
 
+    async def catch_up(self, age: Age | None) -> None:
+        """Wait until the node has a lease on the newest version, even if only private DDL has made that (rule D12)."""
+
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Release a lease when its transaction ends.
 
@@ -188,6 +202,9 @@ class DirectLeases:
     async def renew(self, lease: CatalogLease) -> CatalogLease:
         """Return the same lease, because the catalog version cannot change while a transaction uses it."""
         return lease
+
+    async def catch_up(self, age: Age | None) -> None:
+        """Do nothing, because every transaction reads the newest version."""
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Do nothing, because the lock on the version row ends with the transaction."""

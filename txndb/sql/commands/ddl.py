@@ -116,6 +116,8 @@ async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
     tag = STATEMENTS[type(node)].name
+    block.write_txn(tag)
+    await block.catch_up()
     await wait_for_other_index_builds(session, block, node, tag)
     context = partial(ddl_context, session, block, tag)
     c = await context()

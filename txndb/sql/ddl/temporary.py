@@ -10,11 +10,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.acl.lists import TEMPORARY
 from txndb.sql.catalog.descriptors import SchemaDesc
+from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-
-PREFIX = "pg_temp_"
 
 
 def own_schema(info: SessionInfo) -> str:

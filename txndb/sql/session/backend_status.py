@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
-from typing import Final, cast
+from typing import Final
 
 from txndb.errors import SessionTimeoutError, TxndbError
 from txndb.errors.sqlstate import SqlState

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -34,6 +34,7 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, Tabl
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.temporary import is_private
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
@@ -47,6 +48,8 @@ from txndb.sql.session.settings import Settings, StoredValue
 from txndb.sql.statistics.cache import TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
+
+T = TypeVar("T")
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The weak isolation levels. All other levels run with strict serializability."""
@@ -433,6 +436,12 @@ class Block:
             catalog = await self.current_catalog()
         return catalog.tracking(self.lease.noted)
 
+    async def catch_up(self) -> None:
+        """Make the next statement see the temporary objects of all sessions as they are now, as DDL must (rule D12)."""
+        await self._wait_for_lease(
+            self.services.leases.catch_up(self.txn.age if self.txn is not None else None)
+        )
+
     async def renew(self) -> None:
         """Switch to a lease on a newer catalog version. Raise `RetryError` if an object that the transaction has used
         is different there (rule D9).
@@ -500,7 +509,7 @@ class Block:
         if not self.may_use(uses):
             raise CatalogOutdatedError("the catalog changed before the statement ran")
 
-    async def _wait_for_lease(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
+    async def _wait_for_lease(self, waiting: Awaitable[T]) -> T:
         """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
         task = asyncio.current_task()
         self.services.lease_waiters.add(task)
@@ -593,6 +602,13 @@ class Block:
         if self.releasing is not None:
             await asyncio.shield(self.releasing)
             self.releasing = None
+
+    async def note_private_ddl(self, temporary_schema: str) -> None:
+        """Before the commit, decide whether the transaction's DDL concerns only its own session (rule D12)."""
+        if self.lease is not None and self.services.kv.version_in_use >= Since.PRIVATE_DDL:
+            catalog = (await self.current_catalog()).tracking(self.lease.noted)
+            assert self.base is not None
+            self.lease.is_private = is_private(self.base, catalog, temporary_schema)
 
     async def commit(self) -> None:
         """Commit the transaction, then write its audit lines and send its notifications.

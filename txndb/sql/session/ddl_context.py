@@ -18,6 +18,8 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     txn = block.write_txn(what)
     # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
     txn.waits.no_wound = False
+    if block.must_be_newest:  # The last attempt may have met private DDL.
+        await block.catch_up()
     x = session.context.exec_context(block, await block.tracking_catalog(), ())
     services = session.services
     run_plan = partial(_run_plan, session, block)

@@ -18,8 +18,8 @@ from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
+from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.ddl.temporary import PREFIX
 from txndb.sql.session.block import Block
 from txndb.sql.session.services import PROCESS_ID_NODES, PROCESSES_MAX, SqlServices
 

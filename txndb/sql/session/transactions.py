@@ -202,6 +202,8 @@ class Transactions:
             if self.before_commit is not None or block.deferred.waiting:
                 await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
+            if block.own_ddl:
+                await self._run_or_roll_back(block, block.note_private_ddl(self.context.info.temporary))
             await block.commit()
             if block.own_ddl:
                 self.after_ddl(block)
