@@ -141,3 +141,29 @@ def test_usable_cores_respects_the_cgroup_cpu_quota(tmp_path, monkeypatch):
     assert platform.usable_cores() == len(os.sched_getaffinity(0))
     (tmp_path / "cpu.max").write_text("150000 100000\n")
     assert platform.usable_cores() == 1
+
+
+CGROUPS_V1 = "4:memory:/a.slice/db\n3:cpu,cpuacct:/a.slice/db\n0::/a.slice/db\n"
+
+
+@pytest.mark.parametrize(
+    ("own_groups", "memory", "cpu"),
+    [
+        ("0::/a.slice/db\n", "a.slice/memory.high", None),
+        (CGROUPS_V1, "memory/memory.limit_in_bytes", "cpu"),
+        (CGROUPS_V1, "memory/a.slice/db/memory.limit_in_bytes", "cpu/a.slice/db"),
+    ],
+    ids=["memory.high", "v1 container", "v1 service"],
+)
+def test_limits_are_found_in_each_layout_of_control_groups(tmp_path, monkeypatch, own_groups, memory, cpu):
+    files = {"own": own_groups, memory: 1 << 30, "cpu/a.slice/cpu.cfs_quota_us": -1}
+    files["cpu/a.slice/cpu.cfs_period_us"] = 100_000
+    if cpu:
+        files |= {f"{cpu}/cpu.cfs_quota_us": 300_000, f"{cpu}/cpu.cfs_period_us": 100_000}
+    for name, value in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{value}\n")
+    monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
+    monkeypatch.setattr(platform, "_OWN_CGROUP", tmp_path / "own")
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: range(64))
+    assert (platform.memory_limit_bytes(), platform.usable_cores()) == (1 << 30, 3 if cpu else 64)

@@ -315,6 +315,40 @@ def test_rpc_returns_its_result_or_raises_the_original_error_class() -> None:
     run(scenario)
 
 
+def test_dead_rpc_connection_is_replaced_while_another_call_still_uses_it() -> None:
+    async def scenario() -> None:
+        a, b = await pair()
+        host, _, port = b.address.rpartition(":")
+        clients: list[asyncio.StreamWriter] = []
+        forgotten: list[asyncio.StreamWriter] = []
+
+        async def pipe(client, reader, writer) -> None:
+            while data := await reader.read(65536):
+                if client not in forgotten:
+                    writer.write(data)
+            writer.close()
+
+        async def firewall(reader, writer) -> None:
+            clients.append(writer)
+            far_reader, far_writer = await asyncio.open_connection(host, int(port))
+            both = pipe(writer, reader, far_writer), pipe(writer, far_reader, writer)
+            await asyncio.gather(*both, return_exceptions=True)
+
+        async with await asyncio.start_server(firewall, "127.0.0.1", 0) as server:
+            address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            assert await a.transport.call(address, "echo", b"p", 20_000_000) == b"p"
+            forgotten += clients
+            waiting = asyncio.ensure_future(a.transport.call(address, "echo", b"p", 60_000_000))
+            for _ in range(rpc.SILENT_CALLS_MAX):
+                with pytest.raises(UnavailableError, match="did not answer in time"):
+                    await a.transport.call(address, "echo", b"p", 50_000)
+            assert await a.transport.call(address, "echo", b"p", 10_000_000) == b"p"
+            waiting.cancel()
+            await close(a, b)
+
+    run(scenario)
+
+
 def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshot_transfers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from tests.support.sim.transfers import transfer
+from tests.support.waiting import wait_until
 from txndb.client import OperationalError, run_transaction
 from txndb.testing.cluster import RealCluster, faketime_library
 from txndb.tools.localcluster import replicated
@@ -110,6 +111,16 @@ def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCl
         "kill node 2",
         "start node 2",
     ]
+
+
+def test_transactions_commit_while_the_disk_of_the_leaseholder_is_stalled(cluster: RealCluster) -> None:
+    with cluster.connect(autocommit=True) as connection:
+        (holder,) = {row[3] for row in connection.execute("SHOW RANGES FROM TABLE account")}
+    node = next(one for one in cluster._nodes if one.info.node == holder)
+    cluster.stall_disk(node.number)
+    run_transaction(cluster.connect(node.number % 3 + 1), transfer)
+    wait_until(lambda: any("the disk has stalled" in text for text in node.status()["troubles"]))
+    assert balances(cluster) == [(99,), (101,)]
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:

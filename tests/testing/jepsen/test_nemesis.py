@@ -99,6 +99,7 @@ def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
 
     monkeypatch.setattr(nemesis, "FaultContext", MeasuringContext)
     monkeypatch.setattr(nemesis, "HOLD_S", (1.0, 1.5))
+    monkeypatch.setattr(nemesis, "STALL_S", (3.0, 3.0))
     monkeypatch.setattr(nemesis, "PAUSE_S", (0.1, 0.4))
     monkeypatch.setattr(nemesis, "_LOSSES", (30,))
     monkeypatch.setattr(nemesis, "_DELAYS_S", (DELAY_S,))
@@ -118,7 +119,7 @@ def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int)
     "workload, kinds",
     [
         ("bank", ("disk-full", "membership", "term", "partition", "loss", "clock")),
-        ("append", ("clock-beyond",)),
+        ("append", ("clock-beyond", "disk-stall")),
     ],
 )
 def test_each_injected_fault_takes_effect_without_causing_a_consistency_violation(
@@ -134,6 +135,8 @@ def test_each_injected_fault_takes_effect_without_causing_a_consistency_violatio
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == set(kinds)
     journal_text = (tmp_path / f"01-{workload}" / "nemesis.jsonl").read_text()
     assert "membership" not in kinds or "node 4 has joined: up" in journal_text
+    logs = [path.read_text() for path in tmp_path.rglob("node.log")]
+    assert "disk-stall" not in kinds or any("the disk has stalled" in log for log in logs)
     assert all(max_effects[kind] > 0.0 for kind in kinds if kind in EFFECTS), max_effects
 
 
