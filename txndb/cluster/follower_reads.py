@@ -92,10 +92,12 @@ class FollowerReads:
         """
         node = self._node
         own_tiers = {f"{key}={value}" for key, value in node.options.locality.items()}
+        resources = node.store.resources
+        avoided = resources.absent | resources.hanging | node.sender.cache.slow_nodes
         holders = [
             member
             for member in node.all_members()
-            if descriptor.replica_on(member.node) and member.node not in node.store.resources.absent
+            if descriptor.replica_on(member.node) and member.node not in avoided
         ]
         offset = (node.node + descriptor.range_id) % max(len(holders), 1)
         rotated = holders[offset:] + holders[:offset]
