@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
+from functools import cache, partial
 
 from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
@@ -96,6 +96,8 @@ class SqlNode:
             host=node,
             monotonic_us=time.monotonic_us,
         )
+        search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
+        self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)

@@ -14,6 +14,7 @@ from txndb.clock import Clock
 from txndb.encoding.columns import DecodedColumns
 from txndb.encoding.rows import count_rows, join_rows, rows_apart
 from txndb.errors import SqlError
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.pages import Page, PageLru
@@ -51,8 +52,8 @@ class ReplicaReader:
         predicate = self._compile(program)
         try:
             return not isinstance(predicate, mvcc.ScanReducer) and predicate(value)
-        except SqlError:
-            return False
+        except SqlError as error:  # The gateway has more time for a pattern, so the row may match there.
+            return error.code == SqlState.STATEMENT_TOO_COMPLEX
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
         """Return one page of a scan as of `at`, plus the first pages of its additional spans (`more`) while

@@ -288,7 +288,8 @@ class Scanner:
         rows: list[tuple[bytes, bytes]] = []
         newest = _NO_VERSION
         examined = size = 0
-        look_at = min(LOOK_EVERY, examined_max)
+        look_every = LOOK_EVERY if predicate is None else 1  # A filter may be slow.
+        look_at = min(look_every, examined_max)
         entries = self._entries(start, end, reverse=reverse)
         for live_key, candidate in entries:
             examined += 1
@@ -304,7 +305,7 @@ class Scanner:
                     if len(rows) >= limit or size >= bytes_max:
                         break
             if examined >= look_at:
-                look_at = min(examined + LOOK_EVERY, examined_max)
+                look_at = min(examined + look_every, examined_max)
                 if examined >= examined_max or is_over():
                     break
         else:

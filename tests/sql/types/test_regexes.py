@@ -5,11 +5,14 @@ The results of ordinary matches are tested in `tables/regexes.txt`.
 
 from __future__ import annotations
 
+from contextvars import copy_context
+
 import pytest
 
 from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
-from txndb.sql.types import regexes
+from txndb.sql.large_values import PAUSING, Pausing
+from txndb.sql.types import match_time, regexes
 from txndb.sql.types.text import patterns, regexfns
 
 STEPS_MAX = 6_000_000
@@ -32,8 +35,7 @@ TOO_COMPLEX = (
 
 @pytest.fixture
 def short_matches(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (regexes, patterns):
-        monkeypatch.setattr(module, "MATCH_S_MAX", 0.005)
+    monkeypatch.setattr(match_time, "MATCH_S_MAX", 0.005)
 
 
 @pytest.mark.parametrize("pattern", TOO_SLOW)
@@ -51,9 +53,14 @@ def test_patterns_too_complex_to_compile_are_rejected(pattern: str) -> None:
     assert raised.value.code == "2201B"
 
 
-def test_slow_like_pattern_times_out(short_matches: None) -> None:
+@pytest.mark.parametrize("pair_count", [100, 2000])
+def test_leaseholder_gives_up_on_a_slow_like_pattern(pair_count: int) -> None:
+    def match() -> None:
+        PAUSING.set(Pausing.SKIPPED)
+        patterns.like("a" * 1_000_000 + "b_", "%" + "a_" * pair_count + "c_%")
+
     with pytest.raises(SqlError) as raised:
-        patterns.like("a" * 1_000_000, "%" + "a_" * 2000 + "b%")
+        copy_context().run(match)
     assert raised.value.code == "54001"
 
 
@@ -64,7 +71,7 @@ def test_regexp_replace_rejects_an_oversized_result() -> None:
 
 
 def test_simple_patterns_are_matched_without_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # The match must not depend on this timeout.
+    monkeypatch.setattr(regexes, "timed", None)  # The match must not depend on this timeout.
     assert regexes.regex_match("foo and bar", "^foo.*bar$")
 
 

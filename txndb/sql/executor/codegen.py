@@ -123,7 +123,10 @@ _STRUCTURED_OIDS: Final = (
     TSQUERY.oid,
     *MULTIRANGES,
 )
-_LONG_RUNNING: Final = ("repeat", "lpad", "rpad", "replace", "format", "initcap", "encode", "decode")
+_LONG_RUNNING: Final = words(
+    """repeat lpad rpad replace format initcap encode decode ~~ !~~ ~~* !~~* ~ !~ ~* !~*
+    regexp_like regexp_count regexp_substr regexp_instr regexp_replace"""
+)
 """The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
 _READ_ONLY_SETTINGS: Final = words(
     """date_trunc to_char to_json to_jsonb json_build_array json_build_object jsonb_build_array jsonb_build_object
@@ -344,7 +347,7 @@ class Codegen:
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
-        if _may_take_long(expr):
+        if may_take_long(expr):
             require_yield_points()
         if template is None and not expr.strict:
             return [], self._function_call(expr, f"{'ctx, ' if expr.needs else ''}{self.items(expr.args)}")
@@ -608,10 +611,13 @@ def _may_be_large(call: Call) -> bool:
     return may_widen(call) and not (call.cast and call.args[0].type.length > 0)
 
 
-def _may_take_long(call: Call) -> bool:
+def may_take_long(call: Call) -> bool:
+    """Whether a call has yield points, so that its statement must run on a greenlet."""
     if call.source == "{0}":
         return False
     if has_structure(call.type) or any(has_structure(arg.type) for arg in call.args):
+        return True
+    if call.name == "substring" and call.args[1].type.oid == TEXT.oid:  # It takes a pattern.
         return True
     return call.name in _LONG_RUNNING or (
         call.cast and call.type.category in ("R", "U", "V") and _may_be_large(call)

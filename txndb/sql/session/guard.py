@@ -36,6 +36,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
+from txndb.sql.types.match_time import WORKER
 
 T = TypeVar("T")
 CANCEL_AGAIN_S: Final = 0.05
@@ -161,6 +162,7 @@ class Guard:
         results = self._context.results
         if CHARGED.get() is not results:
             CHARGED.set(results)
+            WORKER.set(self._context.services.search_worker)
         timeouts = self._context.timeouts
         timer = None
         if (timeouts.statement_s or timeouts.transaction_s) and not is_endless:

@@ -15,6 +15,8 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from sys import getsizeof
 from typing import Final, Literal, NamedTuple, Protocol, cast
@@ -22,7 +24,7 @@ from typing import Final, Literal, NamedTuple, Protocol, cast
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
-from txndb.memory.holdings import Holdings
+from txndb.memory.holdings import Charge, Holdings
 from txndb.releases.versions import Since
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
@@ -40,6 +42,8 @@ budget has no room, and the session is told so.
 ENTRY_BYTES: Final = 128
 """The memory of a notification or a pending action, without its payload."""
 CHANNEL_BYTES: Final = 512
+DELIVERIES_PER_TURN: Final = 5000
+"""After this many notifications to single listeners, the node does its other work before it sends more."""
 NO_DATABASE: Final = 0
 """The database id of internal notifications. Sessions cannot listen on it."""
 
@@ -67,6 +71,8 @@ class Notifications:
         self._listeners: dict[tuple[int, str], dict[Listener, None]] = {}
         self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, notifications: None
         """Sends notifications to the other nodes."""
+        self._unsent: deque[tuple[int, Iterator[Notification], Charge | None]] = deque()
+        """The database and the remaining notifications of each commit that is still being sent, and their memory."""
 
     def check_cluster_version(self, command: str) -> None:
         """Raise 0A000 while any node runs a release that does not forward notifications."""
@@ -87,10 +93,35 @@ class Notifications:
         if not listeners:
             self._listeners.pop((database_id, channel), None)
 
-    def send(self, database_id: int, notifications: list[Notification]) -> None:
-        """Send notifications to the database's listeners on every node."""
-        self.deliver(database_id, notifications)
-        self.broadcast(database_id, notifications)
+    def send(
+        self, database_id: int, notifications: Iterable[Notification], charge: Charge | None = None
+    ) -> None:
+        """Send notifications to the database's listeners on every node, in the order of the calls.
+
+        If there are very many, the rest is sent in the background. `charge` is kept until then.
+        """
+        self._unsent.append((database_id, iter(notifications), charge))
+        if len(self._unsent) == 1:
+            self._send_some()
+
+    def _send_some(self) -> None:
+        room = DELIVERIES_PER_TURN
+        while self._unsent and room > 0:
+            database_id, remaining, charge = self._unsent[0]
+            part = []
+            for notification in remaining:
+                part.append(notification)
+                room -= 1 + len(self._listeners.get((database_id, notification.channel), ()))
+                if room <= 0:
+                    break
+            else:
+                self._unsent.popleft()
+            if charge is not None:  # The listeners count the payloads from now on.
+                charge.resize(max(0, charge.bytes - sum(map(_bytes_of, part))))
+            self.deliver(database_id, part)
+            self.broadcast(database_id, part)
+        if self._unsent:
+            asyncio.get_running_loop().call_soon(self._send_some)
 
     def deliver(self, database_id: int, notifications: Iterable[Notification]) -> None:
         """Deliver notifications to the listeners on this node."""
@@ -169,13 +200,11 @@ class Inbox:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "payload string too long")
         self.queue_action(("notify", channel, payload), cast(HasPendingNotifies | None, self.info.running))
 
-    def apply(self, actions: Iterable[PendingAction]) -> None:
-        """Apply the actions of a committed transaction."""
-        notifications: list[Notification] = []
-        for kind, channel, payload in actions:
-            if kind == "notify":
-                notifications.append(Notification(self.info.backend_pid, channel, payload))
-            elif kind == "listen":
+    def apply(self, actions: list[PendingAction], charge: Charge | None = None) -> None:
+        """Apply the actions of a committed transaction. LISTEN and UNLISTEN go first, so they affect every NOTIFY."""
+        changes = [action for action in actions if action[0] != "notify"]
+        for kind, channel, _ in changes:
+            if kind == "listen":
                 self.channels[channel] = None
                 self._notifications.begin(self.info.database_id, channel, self)
             else:
@@ -183,8 +212,10 @@ class Inbox:
                     self.channels.pop(ended, None)
                     self._notifications.end(self.info.database_id, ended, self)
         self._channels_charge.resize(CHANNEL_BYTES * len(self.channels), may_refuse=False)
-        if notifications:
-            self._notifications.send(self.info.database_id, notifications)
+        if len(actions) > len(changes):
+            sender = self.info.backend_pid
+            sent = (Notification(sender, *texts) for kind, *texts in actions if kind == "notify")
+            self._notifications.send(self.info.database_id, sent, charge)
 
     def close(self) -> None:
         """Stop listening at the end of the session."""
@@ -234,11 +265,8 @@ class PendingNotifies:
         del self._actions[count:]
 
     def apply(self) -> None:
-        """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they affect every NOTIFY of the same
-        transaction.
-        """
-        self._charge.resize(0)  # The listeners count the payloads from now on.
-        self._inbox.apply(sorted(self._actions, key=lambda action: action[0] == "notify"))
+        """Apply the actions after the commit."""
+        self._inbox.apply(self._actions, self._charge)
 
 
 class HasPendingNotifies(Protocol):

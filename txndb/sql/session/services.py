@@ -36,6 +36,7 @@ from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.conninfo import Conninfo
+from txndb.sql.types.match_time import Worker
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
 
@@ -182,6 +183,8 @@ class SqlServices:
         self.notifications = Notifications(kv)
         self.admin: Admin = admin
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
+        self.search_worker: Worker | None = None
+        """Runs the long searches of regular expressions."""
         self.columnar = ColumnarCopies()
         self.feed: ChangeFeed
         """The node sets this before the first session."""

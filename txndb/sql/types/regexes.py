@@ -3,9 +3,9 @@
 A pattern is translated character by character, so the module's own syntax is never exposed. Patterns that PostgreSQL
 rejects are rejected with the same message. Compiled patterns are cached by text.
 
-A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier. It raises 54001
-after MATCH_S_MAX seconds, because some patterns backtrack exponentially and would block the single thread that runs the
-node. Simple patterns on short texts run without a timeout (see `Compiled.quick_characters`).
+A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier. Its time is
+limited (`match_time`), because some patterns backtrack exponentially.
+Simple patterns on short texts run without a timeout (see `Compiled.quick_characters`).
 
 There are two differences from PostgreSQL. If a pattern mixes lazy and greedy quantifiers, each keeps its own
 greediness, and the first does not override the others. A repeated group whose last repetition can match the empty
@@ -15,23 +15,27 @@ string may be reported as empty.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final, NamedTuple
 
 import regex
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import text_cache
+from txndb.sql.large_values import pause, text_cache
+from txndb.sql.types.match_time import MOMENT_STEPS, all_matches, timed
 
 Match = regex.Match[str]
-MATCH_S_MAX: Final = 0.5
-"""The limit on the processor time of one search."""
 _CHARACTERS_PER_S: Final = 1_000_000
 PATTERN_CHARACTERS_MAX: Final = 16 * 1024
 """The size limit of a pattern with its counted repetitions expanded, as the `regex` module compiles it."""
 REPETITIONS_MAX: Final = 255
 _QUICK_STEPS: Final = 1_000_000
 """The number of matcher steps that a search may need and still run without a timeout. They take a few milliseconds."""
+_TRIVIAL_SHARE: Final = 32
+"""A search of a text that is this many times shorter than a quick one does not count as work."""
+_FEW_CHARACTERS: Final = 256
+_COMPILE_STEPS_PER_CHARACTER: Final = 4
 
 _CLASS_NAMES: Final = "alpha digit alnum upper lower space blank punct xdigit cntrl print graph word"
 _CLASSES: Final = frozenset(_CLASS_NAMES.split())
@@ -388,6 +392,7 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     if options.literal:
         text = regex.escape(text)
         options.expanded = False
+    pause(MOMENT_STEPS + _COMPILE_STEPS_PER_CHARACTER * len(text))
     translator = _Translator(text, options)
     body = translator.run()
     choice = translator.ways > 1 or translator.repeats_group
@@ -416,12 +421,6 @@ def _without_prefix(text: str, flags: str) -> tuple[str, str]:
     return text[found.end() :], flags + found[1]
 
 
-def too_slow() -> SqlError:
-    """Return the error for a match that timed out."""
-    hint = "Write it without nested repetitions, or match shorter texts."
-    return sql_error(SqlState.STATEMENT_TOO_COMPLEX, "regular expression takes too long to match", hint=hint)
-
-
 def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Match | None:
     """Return the leftmost match, or None.
 
@@ -429,24 +428,22 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
     """
     compiled, quick_characters = _compiled(pattern, flags, longest)
     if len(value) <= quick_characters:
+        if _TRIVIAL_SHARE * len(value) > quick_characters:
+            pause(MOMENT_STEPS // 4)
         return compiled.search(value)
-    try:
-        return compiled.search(value, timeout=MATCH_S_MAX)
-    except TimeoutError:
-        raise too_slow() from None
+    return timed(partial(compiled.search, value))
 
 
 def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Iterator[Match]:
-    """Yield all matches from `start` on. The timeout grows with the text's length, because every character
-    may match.
-    """
+    """Yield all matches from `start` on. The timeout grows with the text's length."""
     if start > len(value):
         return
-    bound_s = MATCH_S_MAX + len(value) / _CHARACTERS_PER_S
-    try:
-        yield from _compiled(pattern, flags, True).pattern.finditer(value, start, timeout=bound_s)
-    except TimeoutError:
-        raise too_slow() from None
+    compiled, quick_characters = _compiled(pattern, flags, True)
+    if len(value) <= min(quick_characters, _FEW_CHARACTERS):
+        pause(len(value) // 8)
+        yield from compiled.finditer(value, start)
+    else:
+        yield from all_matches(compiled, value, start, len(value) / _CHARACTERS_PER_S)
 
 
 def regex_match(value: str, pattern: str) -> bool:

@@ -42,6 +42,7 @@ Write = Callable[[Expr], Any]
 SLOW_ROWS_MAX: Final = 16
 _SLOW: Final = ("~", "~*", "!~", "!~*")
 """Operators that may take a millisecond a row."""
+QUICK_LIKES_MAX: Final = 16
 ROW_BYTES_MIN: Final = 256
 """The minimum number of bytes that a row or group counts for toward a response's size limit.
 
@@ -190,14 +191,18 @@ def compile_reducer(
     depths = [0, *(1 for _ in gen.preamble), 1, *(2 for _ in lines), 2, 1]
     indented = "\n".join("    " * depth + line for depth, line in zip(depths, text, strict=True))
     made = define(indented, gen.namespace, "make")
-    slow = any(
-        isinstance(part, Call) and part.name in _SLOW
-        for e in (*conditions, *keys, *calls)
-        for part in walk(e)
-    )
-    rows_max = SLOW_ROWS_MAX if slow else PAGE_ROWS_MAX
+    names = [part.name for e in (*conditions, *keys, *calls) for part in walk(e) if isinstance(part, Call)]
+    rows_max = _rows_max(names)
     reads_vector_index = form == "nearest" and Nearest(*rest).of_codes
     return lambda p: ScanReducer(made(p), rows_max, has_fixed_spans=reads_vector_index)
+
+
+def _rows_max(called: list[str]) -> int:
+    """Return how many rows a program with these calls may evaluate without looking at the clock."""
+    if regex_count := sum(name in _SLOW for name in called):
+        return max(1, SLOW_ROWS_MAX // regex_count)
+    like_count = sum("~~" in name for name in called)
+    return PAGE_ROWS_MAX if like_count <= QUICK_LIKES_MAX else max(1, PAGE_ROWS_MAX // like_count)
 
 
 def _aggregate(name: str, args: list[Expr]) -> Aggregate:

@@ -36,8 +36,8 @@ from txndb.releases.versions import Since
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.scalar.coerce import relabel
-from txndb.sql.bridge import uninterruptible
-from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, row_tuple
+from txndb.sql.bridge import require_yield_points, uninterruptible
+from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, may_take_long, row_tuple
 from txndb.sql.executor.indexes.vector_index import ENTRY_KINDS
 from txndb.sql.executor.scans.pushdown import Columns, Groups, Nearest, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
@@ -60,6 +60,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
+from txndb.txn.reads.refilter import AT_GATEWAY
 
 A = ParamSpec("A")
 T = TypeVar("T")
@@ -279,6 +280,8 @@ class _Writer:
         return list(node)
 
     def _call(self, expr: Call) -> Any:
+        if may_take_long(expr):  # The gateway evaluates the program if a leaseholder gives up.
+            require_yield_points()
         args = list(map(self.write, expr.args))
         arg_types = [a.type for a in expr.args]
         if expr.cast:
@@ -380,12 +383,12 @@ class ProgramCompiler:
 def _contained(function: Callable[A, T]) -> Callable[A, T]:
     """Wrap a function of a program so that any exception becomes an SQL error of the statement.
 
-    The function never pauses, even if the leaseholder runs it on the greenlet of a local statement.
+    At a leaseholder, the function never pauses, even if it runs on the greenlet of a local statement.
     """
     skipped = Pausing.SKIPPED
 
     def call(*arguments: A.args, **named: A.kwargs) -> T:
-        token = PAUSING.set(skipped)
+        token = PAUSING.set(PAUSING.get() if AT_GATEWAY.get() else skipped)
         try:
             return function(*arguments, **named)
         except TxndbError:

@@ -14,10 +14,11 @@ from typing import Final, Literal, NamedTuple
 
 import regex
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.large_values import paced, pause
 from txndb.sql.types.lettercase import lower
-from txndb.sql.types.regexes import MATCH_S_MAX
+from txndb.sql.types.match_time import MATCH_S_MAX, all_matches
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 
@@ -56,6 +57,9 @@ _TOKEN: Final = rf"""
   | (?P<word>{_WORD})
   | (?P<plain>[0-9]++|(?<![^a-z0-9>])(?:~{_NAME}{_STEP}*+|\.\.(?=\s|\Z)))
 """
+_UNTIMED_CHARACTERS_MAX: Final = 256
+_WORD_STEPS: Final = 4
+"""Stemming a new word takes far longer than a step, but it must count the same whether it is cached or not."""
 
 
 @cache
@@ -63,13 +67,17 @@ def _tokens() -> regex.Pattern[str]:
     return regex.compile(_TOKEN, regex.VERBOSE | regex.DOTALL)
 
 
-def _split(text: str) -> list[regex.Match[str]]:
+def _split(text: str) -> Iterator[regex.Match[str]]:
+    pattern = _tokens()
+    is_short = len(text) <= _UNTIMED_CHARACTERS_MAX
     try:
-        return list(_tokens().finditer(text, timeout=2 * MATCH_S_MAX))
-    except TimeoutError:
-        raise sql_error(
-            SqlState.STATEMENT_TOO_COMPLEX, "the text takes too long to be split into words"
-        ) from None
+        for found in pattern.finditer(text) if is_short else all_matches(pattern, text, extra_s=MATCH_S_MAX):
+            pause(_WORD_STEPS)
+            yield found
+    except SqlError as error:
+        if error.code != SqlState.STATEMENT_TOO_COMPLEX:
+            raise
+        raise sql_error(error.code, "the text takes too long to be split into words") from None
 
 
 def _unquoted(name: str) -> str:
@@ -139,7 +147,7 @@ def _lexemes(oid: int, text: str) -> Iterator[str]:
         if found.lastgroup == "word":
             made = (stem(found[0]),)
         elif found["joined"]:
-            made = map(stem, (found["joined"], *found["joined"].split("-")))
+            made = map(stem, paced([found["joined"], *found["joined"].split("-")]))
         elif found.lastgroup:
             made = (found[0], found["host"], found["path"]) if found["path"] else (found[0],)
         yield from (one for one in made if len(one.encode()) <= vectors.LEXEME_BYTES_MAX)

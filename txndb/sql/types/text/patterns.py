@@ -7,19 +7,27 @@ searched for from left to right, without backtracking. Compiled patterns are cac
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import takewhile
+from typing import Final
 
 import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import text_cache
+from txndb.sql.large_values import PAUSING, Pausing, pause, text_cache
 from txndb.sql.types.lettercase import lower
-from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
+from txndb.sql.types.match_time import timed, too_slow
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]
 """The characters of a pattern between two `%` wildcards. None stands for the wildcard `_`."""
+COMPILED_CHARS_MAX: Final = 256
+"""A longer run with the wildcard `_` is compiled in parts, because that takes ten microseconds for each character."""
+CHARS_PER_STEP: Final = 512
+UNTIMED_COMPARISONS_MAX: Final = 100_000
+PARTS_TESTED_MAX: Final = 5_000
+"""A leaseholder, which cannot pause, gives up the search for a long run after it has tested this many parts."""
 
 
 @text_cache(1024)
@@ -108,6 +116,8 @@ def _runs(pattern: str, escape: str) -> list[Run]:
     runs: list[Run] = [[]]
     at = 0
     while at < len(pattern):
+        if at % CHARS_PER_STEP == 0:
+            pause(1 + min(CHARS_PER_STEP, len(pattern) - at) // 16)
         character = pattern[at]
         if escape and character == escape:
             at += 1
@@ -133,6 +143,10 @@ def _test_at(run: Run) -> Callable[[str, int], bool]:
     if None not in run:
         text = _text(run)
         return lambda value, at: value.startswith(text, at)
+    if len(run) > COMPILED_CHARS_MAX:
+        offsets = range(0, len(run), COMPILED_CHARS_MAX)
+        parts = [(offset, _test_at(run[offset : offset + COMPILED_CHARS_MAX])) for offset in offsets]
+        return lambda value, at: all(test(value, at + offset) for offset, test in parts)
     compiled = _compiled(run).match
     return lambda value, at: compiled(value, at) is not None
 
@@ -152,19 +166,44 @@ def _finder(run: Run) -> Callable[[str, int], int]:
             return -1 if found < 0 else found + size
 
         return find_text
+    if size > COMPILED_CHARS_MAX:
+        return _long_finder(run)
     compiled = _compiled(run).search
 
     def find(value: str, at: int) -> int:
-        try:
-            found = compiled(value, at, timeout=MATCH_S_MAX)
-        except TimeoutError:
-            raise too_slow() from None
+        is_quick = (len(value) - at) * size <= UNTIMED_COMPARISONS_MAX
+        found = compiled(value, at) if is_quick else timed(partial(compiled, value, at))
         return -1 if found is None else found.end()
 
     return find
 
 
+def _long_finder(run: Run) -> Callable[[str, int], int]:
+    """Like `_finder`, for a run that is too long to compile. It tests each place where its beginning occurs."""
+    find_beginning = _finder(run[:COMPILED_CHARS_MAX])
+    matches_at = _test_at(run)
+    part_count = len(run) // COMPILED_CHARS_MAX
+
+    def find(value: str, at: int) -> int:
+        work = 0
+        while (end := find_beginning(value, at)) >= 0:
+            at = end - COMPILED_CHARS_MAX
+            if at + len(run) > len(value):
+                break
+            if matches_at(value, at):
+                return at + len(run)
+            at += 1
+            pause(part_count)
+            work += part_count
+            if work > PARTS_TESTED_MAX and PAUSING.get() is Pausing.SKIPPED:
+                raise too_slow()
+        return -1
+
+    return find
+
+
 def _compiled(run: Run) -> regex.Pattern[str]:
+    pause(16 + 2 * len(run))
     return regex.compile("".join("." if part is None else regex.escape(part) for part in run), regex.DOTALL)
 
 
@@ -176,24 +215,28 @@ def like_prefix(pattern: str) -> str:
 
 
 def like(value: str, pattern: str) -> bool:
+    if len(value) >= CHARS_PER_STEP:
+        pause(len(value) // CHARS_PER_STEP)
     return like_matcher(pattern)(value)
 
 
 def not_like(value: str, pattern: str) -> bool:
-    return not like_matcher(pattern)(value)
+    return not like(value, pattern)
 
 
 def ilike(value: str, pattern: str) -> bool:
+    if len(value) >= CHARS_PER_STEP:
+        pause(2 * len(value) // CHARS_PER_STEP)
     return ilike_matcher(pattern)(value)
 
 
 def not_ilike(value: str, pattern: str) -> bool:
-    return not ilike_matcher(pattern)(value)
+    return not ilike(value, pattern)
 
 
 def bytea_like(value: bytes, pattern: bytes) -> bool:
     """LIKE on bytes: every byte is one character."""
-    return like_matcher(pattern.decode("latin-1"))(value.decode("latin-1"))
+    return like(value.decode("latin-1"), pattern.decode("latin-1"))
 
 
 def like_escape(pattern: str, escape: str) -> str:

@@ -88,7 +88,7 @@ def regexp_matches(value: str, pattern: str, flags: str = "") -> list[list[str |
 
 
 def _check_room_for(parts: Sized, objects_each: int = 1) -> None:
-    """Check now and then that a growing list fits in memory. A pause would count against the pattern's timeout."""
+    """Check now and then that a growing list fits in memory."""
     if len(parts) % 4096 == 0:
         check_room(len(parts) * objects_each * PART_BYTES)
 

@@ -1,0 +1,113 @@
+"""Expensive expressions and large commits leave the event loop to other tasks at short intervals."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import time
+
+import pytest
+import regex
+
+from tests.support.sql.harness import new_session, outcome, run_async
+from tests.support.timing import assert_fewer_steps
+from txndb.ranges.reading import ReplicaReader
+from txndb.sql.types import match_time
+from txndb.sql.types.text import patterns
+
+TURN_STEPS_MAX = 3_000_000
+SETUP = (
+    "CREATE TABLE t (k int PRIMARY KEY, w text)",
+    "INSERT INTO t SELECT g, repeat('a', 22) || '!' FROM generate_series(1, 16) g",
+    "CREATE TABLE wide AS SELECT repeat(md5(g::text), 1000) AS w FROM generate_series(1, 30) g",
+    "LISTEN c",
+)
+SLOW = r"w ~ '^(a|aa)+\1$'"
+WORDS = "string_agg('word' || translate(g::text, '0123456789', 'abcdefghij'), ' ')"
+
+
+def _conditions(count: int, operator: str) -> str:
+    return " AND ".join(f"w {operator} '%x{number}_y%'" for number in range(count))
+
+
+STATEMENTS = {
+    "many patterns": (f"SELECT count(*) FROM t WHERE k < 3 AND {_conditions(1100, 'NOT LIKE')}", "2"),
+    "pushed-down patterns": (f"SELECT count(*) FROM wide WHERE {_conditions(250, 'NOT ILIKE')}", "30"),
+    "long pattern": ("SELECT repeat('ab', 20001) LIKE '%' || repeat('a_', 20000) || 'ab'", "t"),
+    "slow matches": (f"SELECT count(*) FROM (SELECT {SLOW} AS m FROM t OFFSET 0) s WHERE NOT m", "16"),
+    "slow pushed-down matches": (f"SELECT count(*) FROM t WHERE NOT {SLOW}", "16"),
+    "slow matches of a write": (
+        f"WITH d AS (DELETE FROM t WHERE {SLOW} RETURNING k) SELECT count(*) FROM d",
+        "0",
+    ),
+    "many matches": ("SELECT length(regexp_replace(repeat('ab', 200000), 'a', '', 'g'))", "200000"),
+    "many words": (
+        f"SELECT length(to_tsvector('english', {WORDS})) > 3000 FROM generate_series(1, 4000) g",
+        "t",
+    ),
+    "many notifications": ("SELECT count(pg_notify('c', g::text)) FROM generate_series(1, 50000) g", "50000"),
+}
+
+
+async def _longest_turn_s(sql: str, expected: str) -> float:
+    session = await new_session()
+    for statement in SETUP:
+        await session.execute(statement)
+    longest_s = 0.0
+    running = asyncio.create_task(outcome(session, sql))
+    while not running.done() or 0 < len(session.inbox.waiting) < int(expected):
+        began_s = time.thread_time()
+        await asyncio.sleep(0)
+        longest_s = max(longest_s, time.thread_time() - began_s)
+    result = running.result()
+    assert (result.error or result.rows[0][0]) == expected
+    return longest_s
+
+
+def _check_turns(sql: str, expected: str) -> None:
+    gc.disable()  # The time of a collection depends on what other tests have left in memory.
+    try:
+        assert_fewer_steps(run_async(_longest_turn_s(sql, expected)), TURN_STEPS_MAX)
+    finally:
+        gc.enable()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", STATEMENTS)
+def test_statement_yields_to_the_event_loop_at_short_intervals(name: str) -> None:
+    _check_turns(*STATEMENTS[name])
+
+
+@pytest.mark.slow
+def test_search_that_outlasts_a_turn_moves_to_a_worker_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(match_time, "MOMENT_S", 0.001)
+    monkeypatch.setattr(match_time, "TURN_S", 0.002)
+    with monkeypatch.context() as patch:
+        patch.setattr(match_time, "MATCH_S_MAX", 60)
+        _check_turns(f"SELECT {SLOW} FROM (SELECT repeat('a', 22) || '!' AS w OFFSET 0) s", "f")
+    _check_turns(f"SELECT {SLOW} FROM (SELECT repeat('a', 60) || '!' AS w OFFSET 0) s", "54001")
+
+
+@pytest.mark.parametrize("pattern", ["", "a*", "a*?", r"\b", "(?<=a)b|", "^a|b$", "|a", r"\w+|\B"])
+def test_matches_that_are_found_in_groups_are_those_of_one_search(pattern: str) -> None:
+    compiled = regex.compile(pattern)
+    for text in ("", "a", "ab aab ba" * 12, "b aab" * 20):
+        for start in range(min(3, len(text) + 1)):
+            grouped = match_time.all_matches(compiled, text, start)
+            assert [one.span() for one in grouped] == [one.span() for one in compiled.finditer(text, start)]
+
+
+def test_long_like_pattern_is_matched_in_parts_with_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(patterns, "COMPILED_CHARS_MAX", 2)
+    for pattern in ("%a_b_a%", "a_b__%", "%_ab_b", "%a_a_b%b_a%", "ab_ab", "%___b_%"):
+        plain = regex.compile(pattern.replace("%", ".*").replace("_", "."))
+        for number in range(1, 512):
+            text = f"{number:b}"[1:].replace("0", "a").replace("1", "b")
+            assert patterns.like(text, pattern) == bool(plain.fullmatch(text))
+
+
+def test_row_whose_filter_times_out_at_the_leaseholder_counts_as_matching_so_that_it_is_locked() -> None:
+    def time_out(_: bytes) -> bool:
+        raise match_time.too_slow()
+
+    assert ReplicaReader(None, None, lambda program: time_out, None).matches(b"row", b"program")
