@@ -6,10 +6,12 @@ import threading
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.waiting import wait_until
+from txndb.storage import rocks_space
 from txndb.storage.engine import WriteBatch
 from txndb.storage.rocks import RocksEngine
 from txndb.storage.rocks_space import GARBAGE_BYTES_MIN
@@ -84,3 +86,14 @@ def test_obsolete_sst_files_are_not_deleted_on_the_thread_that_closes_the_last_i
     log = (tmp_path / "LOG").read_text().splitlines()
     deleting_threads = {int(line.split()[1]) for line in log if ".sst immediately" in line}
     assert deleting_threads and not deleting_threads & {threading.get_ident(), threading.get_native_id()}
+
+
+def test_small_share_of_deleted_data_is_reclaimed_only_on_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rocks_space, "GARBAGE_BYTES_MIN", 10)
+    database = Mock(**{"live_files.return_value": [], "property_int_value.return_value": 1 << 30})
+    reader = Mock(**{"iterate.return_value": [(b"key", bytes(100))]})
+    reclaimer = rocks_space.SpaceReclaimer(database, lambda: 0.0, {})
+    reclaimer.count_span(reader, b"a", b"z")
+    assert not reclaimer.is_due()
+    reclaimer.hurry()
+    assert reclaimer.is_due()

@@ -32,6 +32,7 @@ from txndb.cluster.handovers import Handovers
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.loop_watch import LoopWatch
 from txndb.cluster.members import advertised, claim, host_clock, joining, version
@@ -96,6 +97,7 @@ from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
 from txndb.resources.scheduler import TENANT, Flow
 from txndb.sql.large_values import CHARGED
+from txndb.sql.session.cluster import Purged
 from txndb.sql.session.session import Session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
@@ -153,6 +155,7 @@ class Node:
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.clock_keeper = ClockKeeper(self, self.placement)
         self.background_tasks = BackgroundTasks(self, self.placement, self.clock_keeper)
+        self._purge = Purge(self, self.member_calls, self.background_tasks.garbage)
         self.split_queue = self.background_tasks.split_queue
         self.health = Health(self, self.clock_keeper, self.placement.store_pool, self.sql.collations)
         self._store: Store | None = None
@@ -464,6 +467,9 @@ class Node:
     @property
     def outcome_ttl_us(self) -> int:
         return self.options.outcome_ttl_us
+
+    async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
+        return await self._purge.run(ignores_protection=ignores_protection)
 
     def range_bytes_max(self, key: bytes) -> int:
         return self.policy.zone_at(key).range_max_bytes

@@ -22,6 +22,7 @@ from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
+from txndb.sql.session.cluster import Purged
 from txndb.txn.api import KV
 from txndb.txn.attempt import Attempt
 
@@ -78,6 +79,9 @@ class NodeRole(HoldingNode, KV, Protocol):
     @property
     def identity(self) -> Identity:
         """The node's identity. Raises `UnavailableError` before the node has one."""
+
+    async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
+        """Delete the data of retired indexes in all ranges (`txndb.cluster.housekeeping.purge`)."""
 
     @property
     def split_queue(self) -> Splitter:

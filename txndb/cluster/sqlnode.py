@@ -13,6 +13,7 @@ from txndb.cluster.contention import ClusterContention
 from txndb.cluster.feed.monitor import ReplicationMonitor
 from txndb.cluster.feed.rounds import ClusterFeed
 from txndb.cluster.follower_reads import FollowerReads
+from txndb.cluster.housekeeping.garbage import holds_much
 from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.outgoing import OutgoingConnection, open_connection
@@ -25,7 +26,7 @@ from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
+from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
@@ -37,14 +38,14 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
-from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, collect_garbage
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.block import reading
-from txndb.sql.session.cluster import RangeShape
+from txndb.sql.session.cluster import Purged, RangeShape
 from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
@@ -223,6 +224,30 @@ class SqlNode:
             await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         return sizes
 
+    async def takes_much_space(self, start: bytes, end: bytes) -> bool:
+        """Whether a key span is known to hold `RETIRED_BYTES_MIN`, from this node's replicas or from whole ranges."""
+        if holds_much(self._node.engine, start, end):
+            return True
+        sender = self._node.sender
+        if (await sender.route(start, sender.deadline_us())).end >= end:
+            return False
+        sizes = await self.range_sizes(start, end)
+        return any(start <= one.start and one.end <= end and one.bytes >= RETIRED_BYTES_MIN for one in sizes)
+
+    async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
+        return await self._node.purge_dropped(ignores_protection=ignores_protection)
+
+    def is_catalog_full(self) -> bool:
+        """Whether most nodes that store the catalog have full disks."""
+        node = self._node
+        room = node.store.resources
+        full = room.full_peers if room.for_proposals else {*room.full_peers, node.node}
+        if not full:
+            return False
+        descriptor = node.sender.cached(VERSION_KEY)
+        nodes = list(full) if descriptor is None else descriptor.nodes()
+        return 2 * len(full.intersection(nodes)) >= len(nodes)
+
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:
         """Handle a message of the SQL layer from another node."""
         self.leases.on_message(sender, item.payload)
@@ -236,11 +261,13 @@ class SqlNode:
             return
         self._collecting = True
         try:
-            work = partial(collect_garbage, self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
+            work = partial(
+                collect_garbage, self._node, GARBAGE_CHUNKS_MAX, self.on_emptied, self.takes_much_space
+            )
             await self.services.scheduler.in_background(work)
             await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
-        except (RetryError, UnavailableError) as error:
+        except (RetryError, UnavailableError, DiskFullError) as error:
             self._node.env.event(f"could not garbage-collect dropped tables, will retry: {error.message}")
         finally:
             self._collecting = False

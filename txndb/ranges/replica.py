@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from txndb.clock import Clock
-from txndb.encoding.keys import CLUSTER, META, STATISTICS
+from txndb.encoding.keys import CATALOG, CATALOG_VERSION, CLUSTER, DEFINITIONS, META, SEQUENCES, STATISTICS
 from txndb.errors import DiskFullError, InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
 from txndb.raft import quorum
@@ -89,6 +89,22 @@ def brings_data(command: Command) -> bool:
     return not all(key.startswith((META, CLUSTER)) for key, _ in command.writes)
 
 
+def changes_catalog(command: Command) -> bool:
+    """Whether a command only changes definitions or deletes rows of the catalog, as DROP and TRUNCATE do.
+
+    It may use a full disk's reserve. Gateways decide which statements get that far (`txndb.sql.session.disk_reserve`).
+    """
+    if not isinstance(command, OnePhaseCommand | PrepareCommand):
+        return False
+    allowed = (META, CLUSTER, *DEFINITIONS)
+    if any(key == CATALOG_VERSION for key, _ in command.writes):
+        allowed += (SEQUENCES,)  # for RESTART IDENTITY
+    return all(
+        key.startswith(allowed) or (value is None and key.startswith(CATALOG))
+        for key, value in command.writes
+    )
+
+
 def stores_statistics(command: Command) -> bool:
     """Whether a command writes nothing but table statistics."""
     writes = command.writes if isinstance(command, OnePhaseCommand | PrepareCommand) else ()
@@ -104,6 +120,7 @@ class NodeResources:
     __slots__ = (
         "absent",
         "contention",
+        "for_catalog",
         "for_entries",
         "for_proposals",
         "full_peers",
@@ -119,6 +136,8 @@ class NodeResources:
     def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.for_proposals = True
         """Whether the disk has room for proposals."""
+        self.for_catalog = False
+        """Whether all replicas accept changes of the catalog even if their disks are full."""
         self.for_entries = True
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
         a node that filled its last byte could not restart."""
@@ -223,12 +242,18 @@ class Replica:
         """Append a command to the log and return its index. Raises `NotLeader`, `ProposalDropped` or
         `DiskFullError`."""
         room = self._room
-        if (not room.for_proposals or (room.full_peers and self._peers_are_full())) and brings_data(command):
+        is_full = not room.for_proposals or (room.full_peers and self._peers_are_full())
+        if is_full and brings_data(command) and not (room.for_catalog and changes_catalog(command)):
             # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: writes are refused until space is freed")
         data = encode_command(command)
-        if type(command) is PrepareCommand and command.bound == UNBOUNDED and brings_data(command):
+        if (
+            type(command) is PrepareCommand
+            and command.bound == UNBOUNDED
+            and brings_data(command)
+            and not is_full
+        ):
             self._reserve_disk_space(len(data))
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)

@@ -166,3 +166,5 @@ class Since:
     """Members lower the clock error bound, and number its changes (rule A4)."""
     HANDOVER_IN_PIECES: Final = 15
     """A new leader fetches a large lock table from its predecessor (rule L4)."""
+    DISK_RESERVE: Final = 15
+    """Replicas with full disks accept changes of the catalog, and leaders delete dropped data on request."""

@@ -103,6 +103,9 @@ class Engine(Reader, Protocol):
     def needs_flush(self) -> bool:
         """Whether the owner should call `flush_memtables()`, for example because the write buffer is full."""
 
+    def hurry_reclaiming(self) -> None:
+        """Return the disk space of what was or is about to be deleted, even if it is a small share of the store."""
+
     def needs_sync(self) -> bool:
         """Whether the owner should call `sync()`, because background work waits for a step that blocks."""
 

@@ -77,6 +77,9 @@ class MemoryEngine:
     def needs_flush(self) -> bool:
         return False
 
+    def hurry_reclaiming(self) -> None:
+        return
+
     def needs_sync(self) -> bool:
         return False
 

@@ -312,6 +312,9 @@ class RocksEngine:
             self._compact_at(LEVEL0_FILES_IN_BULK)
         self._bulk_until_s = now_s + BULK_S
 
+    def hurry_reclaiming(self) -> None:
+        self._reclaimer.hurry()
+
     def _should_reclaim(self) -> bool:
         """Return whether to reclaim the space of deleted data now. That waits for the end of a bulk load."""
         return not self._closed and self._reclaimer.is_due() and self._monotonic_s() >= self._bulk_until_s

@@ -22,6 +22,8 @@ from txndb.storage.engine import Reader
 GARBAGE_BYTES_MIN: Final = 8 * 1024 * 1024
 GARBAGE_SHARE: Final = 8
 """A pass starts when the deleted bytes reach the size of the store divided by this, and `GARBAGE_BYTES_MIN`."""
+HURRY_S: Final = 60.0
+"""For this long after a request to hurry, a deleted span starts a pass whatever its share of the store."""
 SAMPLE_EVERY: Final = 7
 SAMPLE_EVERY_IN_BULK: Final = 61
 """One in this many deleted keys is read to learn its size. The numbers are prime, because sizes often alternate."""
@@ -51,6 +53,8 @@ class SpaceReclaimer:
         mean_entry_bytes = self.file_bytes() // max(1, sum(file["num_entries"] for file in files))
         self._garbage_bytes: int = 2 * mean_entry_bytes * sum(file["num_deletions"] for file in files)
         self._keys_until_sample = 0
+        self._hurries_until_s = 0.0
+        self._is_urgent = False
         self._flushed_s: float | None = None
         """When the deletions of the current pass were flushed, or None between passes."""
         self._ttl_s = DEFAULT_TTL_S
@@ -83,16 +87,23 @@ class SpaceReclaimer:
                 )
                 break
         self._garbage_bytes += size
+        self._is_urgent |= self._monotonic_s() < self._hurries_until_s
+
+    def hurry(self) -> None:
+        """Reclaim what has been deleted, and the spans that are deleted soon, without waiting for more."""
+        self._is_urgent = self._garbage_bytes >= GARBAGE_BYTES_MIN
+        self._hurries_until_s = self._monotonic_s() + HURRY_S
 
     def is_due(self) -> bool:
         """Return whether a pass should begin."""
         if self._flushed_s is not None or self._garbage_bytes < GARBAGE_BYTES_MIN:
             return False
-        return self._garbage_bytes >= self.file_bytes() // GARBAGE_SHARE
+        return self._is_urgent or self._garbage_bytes >= self.file_bytes() // GARBAGE_SHARE
 
     def begin(self) -> None:
         """Begin a pass. The caller has just started to flush the memtable."""
         self._garbage_bytes = 0
+        self._is_urgent = False
         self._flushed_s = self._monotonic_s()
 
     def advance(self) -> None:

@@ -270,6 +270,9 @@ class VersionedEngine:
     def needs_flush(self) -> bool:
         return self.physical.needs_flush()
 
+    def hurry_reclaiming(self) -> None:
+        self.physical.hurry_reclaiming()
+
     def needs_sync(self) -> bool:
         return self.physical.needs_sync()
 

@@ -43,6 +43,8 @@ SPLIT_QUEUE_EVERY_S = 0.5
 DISK_S = 1.0
 DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
+FULL_DISK_GC_EVERY_US = 10_000_000
+"""How often a node with a full disk looks for garbage."""
 
 
 class BackgroundTasks:
@@ -62,6 +64,7 @@ class BackgroundTasks:
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
         self._leader_checks = leader_checks.LeaderChecks(node, node.calls)
+        self._collected_us = 0
         self._asked_us = 0
         """When gateways were last asked which of the transactions that hold locks here are still running."""
 
@@ -274,6 +277,7 @@ class BackgroundTasks:
 
         The leader of range 1 also deletes the data of dropped tables.
         """
+        self._collected_us = self._node.env.time.monotonic_us()
         self._node.spawn(self.garbage.collect(), "garbage")
         if any(replica.range_id == 1 for replica in self._node.store.leaders()):
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
@@ -285,6 +289,10 @@ class BackgroundTasks:
     def _start_disk_check(self) -> None:
         if not self._node.store.disk.is_hanging:
             self._node.spawn(self._node.store.capacity.check_disk(), "disk")
+        self._node.store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
+        now_us = self._node.env.time.monotonic_us()
+        if not self._node.store.capacity.has_room and now_us - self._collected_us >= FULL_DISK_GC_EVERY_US:
+            self._collect()
 
     # -- draining ------------------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -43,7 +44,8 @@ from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamps,
     read_protected_timestamps,
 )
-from txndb.sql.ddl.garbage import RetiredSpan, read_retired
+from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
+from txndb.storage.engine import Reader
 
 PAUSE_S: Final = 0.05
 """The pause between two batches."""
@@ -66,6 +68,12 @@ TTL of four hours, that is every 7.5 minutes.
 Command = GcCommand | OutcomeGcCommand | ClearCommand
 
 
+def holds_much(engine: Reader, start: bytes, end: bytes) -> bool:
+    """Return whether this node stores at least `RETIRED_BYTES_MIN` in a key span, counting old versions."""
+    sizes = (len(key) + len(value) for key, value in engine.iterate(*data_span(start, end)))
+    return any(total >= RETIRED_BYTES_MIN for total in accumulate(sizes))
+
+
 class GarbageCollector:
     """Runs the rounds of garbage collection on one node."""
 
@@ -79,6 +87,7 @@ class GarbageCollector:
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
+        self._turn = asyncio.Lock()
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
         self._walk_thresholds: dict[RangeId, Timestamp] = {}
@@ -169,7 +178,6 @@ class GarbageCollector:
         holder = replica.leaseholder
         if holder is None or not self._node.clock.within_bound():
             return
-        state = holder.state
         descriptor = holder.state.descriptor
         start = max(span.start, descriptor.start)
         end = min(span.end, descriptor.end)
@@ -178,10 +186,20 @@ class GarbageCollector:
         ):
             return
         if next(self._node.engine.iterate(*data_span(start, end)), None) is not None:
-            if await self._apply(
-                replica, ClearCommand(holder.term, descriptor.generation, threshold, start, end)
-            ):
-                state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
+            await self.delete_span(replica, start, end, threshold)
+
+    async def delete_span(self, replica: Replica, start: bytes, end: bytes, threshold: Timestamp) -> bool:
+        """Delete all versions in a part of a range, and raise the range's GC threshold. Return whether that applied."""
+        holder = replica.leaseholder
+        if holder is None:
+            return False
+        state = holder.state
+        if not await self._apply(
+            replica, ClearCommand(holder.term, state.descriptor.generation, threshold, start, end)
+        ):
+            return False
+        state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
+        return True
 
     def _threshold(self, descriptor: RangeDescriptor, now_us: int) -> Timestamp:
         """Return the timestamp below which the range's old row versions may be removed.
@@ -198,9 +216,7 @@ class GarbageCollector:
         if self._protected_timestamps is None:
             return min(ttl_threshold, compat.protection_expiry(self._node.version_in_use, backup_threshold))
         in_force = (
-            protected
-            for protected in self._protected_timestamps
-            if protected.job_id or protected.at >= backup_threshold
+            protected for protected in self._protected_timestamps if protected.is_in_force(backup_threshold)
         )
         return min(
             [
@@ -241,6 +257,10 @@ class GarbageCollector:
 
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
         """Propose a batch and return its effect, or None if it was not applied as proposed."""
+        async with self._turn:
+            return await self._apply_in_turn(replica, command)
+
+    async def _apply_in_turn(self, replica: Replica, command: Command) -> Effect | None:
         waiter: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
         self._pending_batch = (replica.range_id, command, waiter)
         try:

@@ -25,14 +25,14 @@ from txndb.cluster.placement.replicate_queue import ReplicateQueue
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
-from txndb.primitives.ids import RangeId
+from txndb.primitives.ids import RangeId, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.command import ThawCommand
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
-from txndb.sql.backup.protected_timestamps import read_protected_timestamps
+from txndb.sql.backup.protected_timestamps import read_protected_timestamps, read_protections_in_force
 from txndb.txn.gather import gather
 
 SUBJECT: Final = "neighbours"
@@ -138,7 +138,7 @@ class MergeQueue:
             left, state.descriptor
         ):
             return False
-        if await self._would_invalidate_slot(left, state):
+        if await self._would_lose_history(left, state):
             return False
         if not await self._repeat_until_idle(state.descriptor.start, api.Freeze(left)):
             return False
@@ -147,17 +147,19 @@ class MergeQueue:
             return False
         return await self._repeat_until_idle(left.start, api.Merge(left, right))
 
-    async def _would_invalidate_slot(self, left: RangeDescriptor, right: RangeState) -> bool:
-        """Return whether only one of the ranges has the history that a replication slot needs (X16).
+    async def _would_lose_history(self, left: RangeDescriptor, right: RangeState) -> bool:
+        """Return whether only one of the ranges has history that has not expired, or that is protected (X16).
 
-        A slot may have spared the other one until its table was dropped.
+        The other one may have been purged, or a slot may have spared it until its table was dropped.
         """
-        protections = await self._node.sql.slot_protections()
+        node = self._node
+        protections = [*await node.sql.slot_protections(), *await read_protections_in_force(node)]
         slot = self._node.store.slots.get(left.range_id)
         if slot is None or slot.replica.state is None:
             return True
         lower, higher = sorted((slot.replica.state.gc_threshold, right.gc_threshold))
-        return any(lower <= protected.at < higher for protected in protections)
+        retained_from = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us))
+        return higher > max(lower, retained_from) or any(lower <= one.at < higher for one in protections)
 
     async def _describe_left_neighbour(self, right: RangeDescriptor, key: bytes) -> api.Description:
         """Describe the range that holds the keys just below `right`, searching upwards from `key`."""

@@ -156,6 +156,9 @@ class CrashEngine:
     def needs_flush(self) -> bool:
         return self._unflushed_bytes >= self._flush_bytes
 
+    def hurry_reclaiming(self) -> None:
+        return
+
     def needs_sync(self) -> bool:
         return False
 

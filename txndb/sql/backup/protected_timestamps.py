@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import decode_table_prefix, prefix_end
-from txndb.primitives.ids import Timestamp
+from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.store import HOLDS
 from txndb.txn.api import KV, Txn
 from txndb.txn.run import run
@@ -30,6 +30,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
     """The id of the job that reads these versions, or 0. A job's protected timestamp never expires, and is removed when
     the job ends (rule J6).
     """
+
+    def is_in_force(self, expired_below: Timestamp) -> bool:
+        return bool(self.job_id) or self.at >= expired_below
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the span may contain protected versions."""
@@ -50,6 +53,12 @@ async def read_protected_timestamps(kv: KV) -> list[ProtectedTimestamp]:
     return [
         _decode(value) async for page in kv.snapshot().scan(HOLDS, prefix_end(HOLDS)) for _, value in page
     ]
+
+
+async def read_protections_in_force(kv: KV) -> list[ProtectedTimestamp]:
+    """Read the protected timestamps of backup locations and jobs that have not expired."""
+    expired_below = make_timestamp(max(0, kv.clock.time.now_us() - kv.limits.backup_hold_us))
+    return [one for one in await read_protected_timestamps(kv) if one.is_in_force(expired_below)]
 
 
 class ProtectedTimestamps:

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.encoding.keys import CATALOG, CATALOG_VERSION, SEQUENCES
 from txndb.errors import InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
@@ -38,14 +39,14 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
-SYSTEM: Final = b"\x08sql\x00"
+SYSTEM: Final = CATALOG
 """The prefix of the catalog's rows, and of `txndb.encoding.keys.STATISTICS`."""
-VERSION_KEY: Final = SYSTEM + b"\x01version"
+VERSION_KEY: Final = CATALOG_VERSION
 _CHANGES: Final = SYSTEM + b"\x01changes"
 NEXT_ID_KEY: Final = SYSTEM + b"\x02next-id"
 ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"
-_SEQUENCE: Final = SYSTEM + b"\x05"
+_SEQUENCE: Final = SEQUENCES
 _GARBAGE: Final = SYSTEM + b"\x06"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 JOBS: Final = SYSTEM + b"\x10jobs"

@@ -8,6 +8,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.parameters import boolean
@@ -18,15 +19,18 @@ from txndb.sql.ddl.lookup import column_of, find_table, place_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.session.api import Result
+from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.statistics.service import Reading, StatisticsService
 from txndb.sql.statistics.summary import Vacuumed
 
 _ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
 _VACUUM_OPTIONS: Final = _ANALYZE_OPTIONS | words(
-    "full freeze analyze disable_page_skipping index_cleanup process_toast truncate parallel"
+    "full freeze analyze disable_page_skipping index_cleanup process_toast truncate parallel "
+    "purge_dropped ignore_protection"
 )
 
 Target = tuple[TableDesc, Sequence[str]]
@@ -34,7 +38,7 @@ Target = tuple[TableDesc, Sequence[str]]
 
 
 async def vacuum(
-    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Sequence[Datum], block: Block | None
+    session: Session, node: ast.Vacuum | ast.Analyze, source: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run VACUUM or ANALYZE."""
     services = session.services
@@ -47,12 +51,22 @@ async def vacuum(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "ANALYZE option must be specified when a column list is provided"
         )
+    if switches.get("purge_dropped") or switches.get("ignore_protection"):
+        if node.targets or analyzes or not switches.get("purge_dropped"):
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                "PURGE_DROPPED cannot be combined with tables or ANALYZE, and IGNORE_PROTECTION requires it",
+            )
+        await _purge_dropped(
+            session, source, block, ignores_protection=bool(switches.get("ignore_protection"))
+        )
+        return Result(tag)
     with reading(services, block) as used:
         catalog = await used.tracking_catalog()
         targets = _targets(session, catalog, node.targets, tag.lower())
         is_superuser = session.context.info.acl_checker(catalog).superuser
     if is_vacuum and is_superuser:
-        await collect_garbage(services.kv, on_emptied=services.admin.on_emptied)
+        await _collect_dropped(services)
     has_written = block is not None and block.txn is not None and bool(block.txn.has_writes or block.own_ddl)
     for table, names in targets:
         if any(one.has_lost_data for one in hierarchy_of(catalog, table)):
@@ -69,6 +83,44 @@ async def vacuum(
     if not has_written:
         await services.statistics.store([table.id for table, _ in targets])
     return Result(tag)
+
+
+async def _collect_dropped(services: SqlServices) -> None:
+    admin = services.admin
+    await collect_garbage(services.kv, on_emptied=admin.on_emptied, takes_much_space=admin.takes_much_space)
+
+
+async def _purge_dropped(
+    session: Session, source: Source, block: Block | None, *, ignores_protection: bool
+) -> None:
+    """Run VACUUM (PURGE_DROPPED), which gives up the history of everything that was dropped in any database."""
+    services = session.services
+    with reading(services, block) as used:
+        if not session.context.info.acl_checker(await used.tracking_catalog()).superuser:
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "must be superuser to purge dropped data")
+    if services.kv.version_in_use < Since.DISK_RESERVE:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"VACUUM (PURGE_DROPPED) needs cluster version {Since.DISK_RESERVE}",
+        )
+    if session.context.reads_only:
+        raise sql_error(
+            SqlState.READ_ONLY_SQL_TRANSACTION,
+            "cannot execute VACUUM (PURGE_DROPPED) in a read-only transaction",
+        )
+    services.statements.log(audit_line(session.context, source.text))
+    await _collect_dropped(services)
+    purged = await services.admin.purge_dropped(ignores_protection=ignores_protection)
+    message = f"ranges whose dropped data was deleted: {purged.deleted_count}"
+    session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message)
+    if purged.protected_count:
+        session.notice(
+            "WARNING",
+            SqlState.WARNING,
+            f"ranges whose dropped data is protected: {purged.protected_count}",
+            detail="A backup, a replication slot or an exported snapshot needs it. "
+            "With IGNORE_PROTECTION it is deleted too, and they fail when they read it.",
+        )
 
 
 def _targets(

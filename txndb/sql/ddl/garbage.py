@@ -6,6 +6,9 @@ leaves the data for historical reads. Once a range's GC threshold may pass that 
 with one range deletion (`txndb.cluster.housekeeping.garbage`). The garbage row is deleted when the index's key span is
 empty. Index ids are never reused.
 
+An index with few rows is retired too if its old versions take much space, so that a superuser can give them up
+(`txndb.cluster.housekeeping.purge`), or if a full disk refuses the deletions.
+
 Before cluster version 7, a large index is deleted key by key too, in chunks.
 """
 
@@ -15,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.errors import LockTimeoutError, RetryError
+from txndb.errors import DiskFullError, LockTimeoutError, RetryError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.releases.versions import Since
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
@@ -23,6 +26,8 @@ from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 GARBAGE_CHUNK_KEYS = 2000
+RETIRED_BYTES_MIN: Final = 256 * 1024
+"""An index that takes this much space with its old versions is retired, however few rows it has."""
 WAIT_US = 1_000_000
 _RETIRED: Final = b"\x02"
 """The first byte of a garbage row's value if the index awaits a range deletion. A timestamp follows it.
@@ -62,12 +67,16 @@ def _retired_at(row: bytes) -> Timestamp | None:
 
 
 async def collect_garbage(
-    kv: KV, chunks_max: int = 0, on_emptied: Callable[[int, int], Awaitable[None]] | None = None
+    kv: KV,
+    chunks_max: int = 0,
+    on_emptied: Callable[[int, int], Awaitable[None]] | None = None,
+    takes_much_space: Callable[[bytes, bytes], Awaitable[bool]] | None = None,
 ) -> int:
     """Delete the data of dropped indexes, one chunk per transaction, and return the number of keys deleted.
 
     A large index is only marked for a later range deletion. `chunks_max` limits the work (0: no limit). `on_emptied` is
-    called with the table and index id of each index that was emptied or marked.
+    called with the table and index id of each index that was emptied or marked. `takes_much_space` tells whether
+    a key span has `RETIRED_BYTES_MIN`.
     """
     deleted = chunks = 0
     start, end = garbage_span()
@@ -77,7 +86,8 @@ async def collect_garbage(
             return deleted
         start = key
         try:
-            count = await _collect_chunk(kv, key)
+            is_large = takes_much_space is not None and await takes_much_space(*_span_of(key))
+            count = await _collect_chunk(kv, key, is_large=is_large)
             deleted += count or 0
             if count is not None and count < GARBAGE_CHUNK_KEYS:
                 start = key + b"\0"
@@ -109,13 +119,15 @@ async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
     return None
 
 
-async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
+async def _collect_chunk(kv: KV, row_key: bytes, *, is_large: bool) -> int | None:
     """Delete one chunk of the dropped index that the garbage row `row_key` names, and return the number of keys
     deleted.
 
-    After the last chunk, the garbage row is deleted too. An index that fills a whole chunk is marked for range deletion
-    instead, if the cluster version allows. Otherwise the row records where the next chunk begins, so that the next scan
-    skips the tombstones. Return None if the row is gone or the transaction lost a conflict.
+    After the last chunk, the garbage row is deleted too. An index that is large or fills a whole chunk is marked for
+    range deletion instead, if the cluster version allows. Otherwise the row records where the next chunk begins, so
+    that the next scan skips the tombstones.
+
+    Return None if the row is gone or the transaction lost a conflict.
     """
 
     async def delete(txn: Txn) -> int | None:
@@ -125,11 +137,15 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
             return None
         prefix, end = _span_of(row_key)
         keys: list[bytes] = []
-        async for batch in txn.scan(row if row.startswith(prefix) else prefix, end, limit=GARBAGE_CHUNK_KEYS):
-            keys += [key for key, _ in batch]
-        if len(keys) < GARBAGE_CHUNK_KEYS:
+        can_retire = kv.version_in_use >= Since.RANGE_DELETIONS
+        retires = can_retire and is_large and _retired_at(row) is None
+        if not retires:
+            start = row if row.startswith(prefix) else prefix
+            async for batch in txn.scan(start, end, limit=GARBAGE_CHUNK_KEYS):
+                keys += [key for key, _ in batch]
+        if not retires and len(keys) < GARBAGE_CHUNK_KEYS:
             txn.delete(row_key)
-        elif kv.version_in_use >= Since.RANGE_DELETIONS:
+        elif can_retire:
             # The DDL has finished its commit wait, because its lock is gone. So a new timestamp is above its own.
             txn.put(row_key, _RETIRED + kv.snapshot().fix().to_bytes(8, "big"))
             keys = []
@@ -144,3 +160,7 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
         return await run(kv, delete, attempts_max=1)
     except RetryError:
         return None  # no retry with the old priority, so competing transactions go first
+    except DiskFullError:
+        if is_large:
+            raise
+        return await _collect_chunk(kv, row_key, is_large=True)

@@ -22,6 +22,13 @@ class RangeShape(NamedTuple):
     missing: int = 0
 
 
+class Purged(NamedTuple):
+    """The numbers of ranges in which a purge deleted dropped data, and in which it left protected data."""
+
+    deleted_count: int
+    protected_count: int
+
+
 class ClusterControl(Protocol):
     """The operations with which SQL statements change cluster settings, zones, nodes and ranges.
 

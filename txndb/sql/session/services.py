@@ -28,7 +28,8 @@ from txndb.sql.parse.normalize import Normalized
 from txndb.sql.replication.feed import ChangeFeed
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
-from txndb.sql.session.cluster import ClusterControl, RangeShape
+from txndb.sql.session.cluster import ClusterControl, Purged, RangeShape
+from txndb.sql.session.disk_reserve import DiskReserve
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications, notification_functions
 from txndb.sql.session.registry import Sessions, session_functions
 from txndb.sql.session.statement_stats import Statements
@@ -74,6 +75,15 @@ class Admin(Protocol):
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """Note that all entries of a dropped index have been deleted."""
+
+    async def takes_much_space(self, start: bytes, end: bytes) -> bool:
+        """Whether the key span of a dropped index is worth a range deletion, if its old versions are counted."""
+
+    async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
+        """Delete the data of all retired indexes now, with their history."""
+
+    def is_catalog_full(self) -> bool:
+        """Whether changes of the catalog would have to use the disks' reserve."""
 
     @property
     def control(self) -> ClusterControl:
@@ -182,6 +192,7 @@ class SqlServices:
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)
         self.admin: Admin = admin
+        self.disk_reserve = DiskReserve(admin.is_catalog_full)
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
         self.search_worker: Worker | None = None
         """Runs the long searches of regular expressions."""

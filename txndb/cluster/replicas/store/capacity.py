@@ -8,7 +8,14 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
 from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.command import decode_command
-from txndb.ranges.replica import RESOLVED_COPIES, NodeResources, Replica, brings_data, stores_statistics
+from txndb.ranges.replica import (
+    RESOLVED_COPIES,
+    NodeResources,
+    Replica,
+    brings_data,
+    changes_catalog,
+    stores_statistics,
+)
 from txndb.resources.limits import LATE_STATISTICS_BYTES_MAX, LOG_ROOM_BYTES_MIN
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
@@ -70,6 +77,7 @@ class Capacity:
     def refuses(self, entries: Iterable[Entry]) -> bool:
         """Return whether a node that accepts no new data must drop these Raft entries.
 
+        Changes of the catalog may use a full disk's reserve, so that the disk can be emptied.
         A limited amount of table statistics is still accepted. An entry that most replicas drop blocks all later
         entries, including those of catalog leases, and a background task must not cause that.
         """
@@ -79,6 +87,7 @@ class Capacity:
                 entry.kind == KIND_NORMAL
                 and entry.data
                 and brings_data(command := decode_command(entry.data))
+                and (self._resources.for_entries or not changes_catalog(command))
             ):
                 size += len(entry.data)
                 if size > self._statistics_room or not stores_statistics(command):
