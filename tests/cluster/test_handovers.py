@@ -120,19 +120,25 @@ def test_L4_large_commit_survives_lease_transfers_at_every_stage(level, escalate
         world.node(GATEWAY).memory.write_buffer_bytes = 4000
     session = world.connect(GATEWAY)
     world.execute(session, f"BEGIN ISOLATION LEVEL {level}", "UPDATE t SET v = k + 1 WHERE k % 7 > 0")
-    first_term = _leaders(world)[0][1].raft.term
+    _, first = _leaders(world)[0]
+    first_term = first.raft.term
+
+    def serving_count():
+        return sum(replica.leaseholder.may_change() for _, replica in _leaders(world))
 
     async def commit_during_transfers():
         committing = asyncio.ensure_future(session.execute("COMMIT"))
+        served_ms = 0
         while not committing.done():
-            await asyncio.sleep(0.004)
-            await _transfer(world)
-            while len([one for _, one in _leaders(world) if one.leaseholder.may_change()]) < range_count:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+            await asyncio.sleep(0.001)
+            served_ms = served_ms + 1 if serving_count() == range_count else 0
+            if served_ms >= 5:  # That is time for a request or two.
+                served_ms = 0
+                await _transfer(world)
         await committing
 
     range_count = len(_leaders(world))
     world.run(commit_during_transfers())
-    assert _leaders(world)[0][1].raft.term > first_term + 3
+    assert world.node(1).store.slots[first.range_id].replica.raft.term > first_term + 3
     expected = [(sum(k + 1 for k in range(ROWS) if k % 7),)]
     assert world.at(1, "SELECT sum(v) FROM t") == world.at(2, "SELECT sum(v) FROM t WHERE v > 0") == expected

@@ -232,7 +232,9 @@ class SqlNode:
         if (await sender.route(start, sender.deadline_us())).end >= end:
             return False
         sizes = await self.range_sizes(start, end)
-        return any(start <= one.start and one.end <= end and one.bytes >= RETIRED_BYTES_MIN for one in sizes)
+        return any(
+            start <= size.start and size.end <= end and size.bytes >= RETIRED_BYTES_MIN for size in sizes
+        )
 
     async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
         return await self._node.purge_dropped(ignores_protection=ignores_protection)

@@ -389,7 +389,8 @@ def _after_step(identity: Identity, call: BoundCall) -> Identity:
         raise UnavailableError(
             f"node {identity.node} has taken part in a later change of the clock error bound"
         )
-    earliest_us, latest_us = identity.error_bound_us, identity.latest_bound_us
+    earliest_us = identity.error_bound_us
+    latest_us = identity.latest_bound_us
     settled_us = identity.settled_bound_us
     if identity.joining and number > identity.bound_number:
         latest_us = settled_us = 0  # It was no member yet, so a lowering may have passed it by.

@@ -159,7 +159,9 @@ class MergeQueue:
             return True
         lower, higher = sorted((slot.replica.state.gc_threshold, right.gc_threshold))
         retained_from = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us))
-        return higher > max(lower, retained_from) or any(lower <= one.at < higher for one in protections)
+        return higher > max(lower, retained_from) or any(
+            lower <= protected.at < higher for protected in protections
+        )
 
     async def _describe_left_neighbour(self, right: RangeDescriptor, key: bytes) -> api.Description:
         """Describe the range that holds the keys just below `right`, searching upwards from `key`."""
