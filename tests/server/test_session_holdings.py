@@ -104,6 +104,11 @@ HOLDINGS: dict[str, tuple[str, Callable[[int], bytes], str]] = {
         ),
         "settings",
     ),
+    "names of local settings": (
+        "BEGIN",
+        _sql(f"SELECT set_config('app.' || {WIDE}, NULL, true)"),
+        "settings",
+    ),
     "settings under savepoints": (
         "BEGIN",
         _sql(f"SAVEPOINT s; SELECT set_config('app.s', {WIDE}, true) = ''"),

@@ -23,8 +23,9 @@ UNORDERED_MAX = 64
 """Up to this many locked keys are searched linearly, without a sorted index."""
 REBUILD_POINTS_MIN = 1024
 """With more locked keys than this, a sorted index is always kept. Releasing this many keys at once, if they are at
-least half of all, rebuilds the index instead of updating it.
+least an eighth of the others, rebuilds the index instead of updating it, which takes far longer for each key.
 """
+REBUILD_DIVISOR = 8
 
 
 class PointLocks(Generic[Holder]):
@@ -76,9 +77,7 @@ class PointLocks(Generic[Holder]):
             remaining = len(self)
             if remaining <= UNORDERED_MAX:
                 self._order = None
-            elif len(points) >= max(
-                remaining, REBUILD_POINTS_MIN
-            ):  # one by one, a bulk load's keys take a second
+            elif len(points) >= max(remaining // REBUILD_DIVISOR, REBUILD_POINTS_MIN):
                 self._order = SortedList(chain(exclusive, shared))
             else:
                 for key in points:

@@ -36,6 +36,7 @@ COPIED_BYTES_PER_STEP: Final = 2048
 LONG_INPUT_LENGTH: Final = 64 * 1024
 """A parameter or literal of this length is parsed on a greenlet."""
 CACHED_LENGTH_MAX: Final = 16 * 1024
+CACHED_TOTAL_MAX: Final = 16 * CACHED_LENGTH_MAX
 
 
 class Pausing(Enum):
@@ -190,16 +191,26 @@ class _Pinned:
         self.reservation.close()
 
 
-def text_cache(entries: int) -> Callable[[F], F]:
-    """Like `lru_cache`, for a function whose first argument is a user's text. It keeps at most one long text."""
+def text_cache(entries: int, weight_of: Callable[[Any], int] | None = None) -> Callable[[F], F]:
+    """Like `lru_cache`, for a function whose first argument is a user's text. It keeps at most one long text.
+
+    A result may take a hundred times the memory of its text, so the cache is also emptied whenever it has taken in
+    `CACHED_TOTAL_MAX` characters. `weight_of` returns further characters to count for a result.
+    """
 
     def decorate(function: F) -> F:
+        total = 0
+
         @lru_cache(maxsize=entries)
         @wraps(function)
         def cached(text: str, *others: Any) -> Any:
-            if len(text) > CACHED_LENGTH_MAX:
+            nonlocal total
+            if len(text) > CACHED_LENGTH_MAX or total > CACHED_TOTAL_MAX:
                 cached.cache_clear()
-            return function(text, *others)
+                total = 0
+            result = function(text, *others)
+            total += min(len(text), CACHED_LENGTH_MAX) + (0 if weight_of is None else weight_of(result))
+            return result
 
         return cast(F, cached)
 

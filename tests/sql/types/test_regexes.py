@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
+from txndb.sql import large_values
 from txndb.sql.large_values import PAUSING, Pausing
 from txndb.sql.types import match_time, regexes
 from txndb.sql.types.text import patterns, regexfns
@@ -62,6 +63,15 @@ def test_leaseholder_gives_up_on_a_slow_like_pattern(pair_count: int) -> None:
     with pytest.raises(SqlError) as raised:
         copy_context().run(match)
     assert raised.value.code == "54001"
+
+
+def test_cache_of_compiled_patterns_is_bounded_by_their_expanded_size(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(large_values, "CACHED_TOTAL_MAX", 1000)
+    for number in range(20):
+        regexes.regex_match("a", f"a{{200}}{number}")
+    assert regexes._compiled.cache_info().currsize <= 5
 
 
 def test_regexp_replace_rejects_an_oversized_result() -> None:

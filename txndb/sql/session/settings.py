@@ -198,6 +198,8 @@ class Settings:
         self.defaults: dict[str, str] = dict(overrides)
         self.replaced: dict[str, StoredValue | None] = {}
         """The values that SET LOCAL replaced, which are restored at the end of the transaction."""
+        self.reset_names: dict[str, StoredValue] = {}
+        """Counts the custom names that only `replaced` has, because SET LOCAL has reset them."""
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
         """Raises unless the session may set a `GUARDED` parameter."""
 
@@ -266,6 +268,8 @@ class Settings:
         """Set a parameter for the transaction (SET LOCAL) or for the session."""
         key = name.lower()
         before = self.values.get(key)
+        if local and value is None and key not in SETTINGS:
+            self.reset_names[key] = self._counted(key, "")
         self.set(name, value)
         if local:
             self.replaced.setdefault(key, before)
@@ -290,9 +294,11 @@ class Settings:
             else:
                 self.values[key] = value
         self.replaced = {}
+        self.reset_names.clear()
 
     def reset_all(self) -> None:
         """Run RESET ALL, which preserves the role and the session authorization."""
+        self.reset_names.clear()
         self.values = {key: value for key, value in self.values.items() if key in (ROLE, AUTHORIZATION)}
         self.replaced = {key: value for key, value in self.replaced.items() if key in (ROLE, AUTHORIZATION)}
 

@@ -219,8 +219,9 @@ class Transactions:
                 self._end_local()
 
     def _end_local(self) -> None:
-        if self.context.settings.replaced:
-            self.context.settings.end_local()
+        settings = self.context.settings
+        if settings.replaced or settings.reset_names:
+            settings.end_local()
             self.context.apply_settings()
 
     async def _run_pre_commit(self, block: Block) -> None:

@@ -381,9 +381,11 @@ class Compiled(NamedTuple):
 
     pattern: regex.Pattern[str]
     quick_characters: int
+    size: int
+    """Its length with counted repetitions expanded."""
 
 
-@text_cache(1024)
+@text_cache(1024, lambda compiled: compiled.size)
 def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     if len(text) > PATTERN_CHARACTERS_MAX:
         raise _too_complex()
@@ -405,7 +407,7 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     except (regex.error, RecursionError, OverflowError):
         raise _too_complex() from None
     steps = 0.0 if translator.repeats_group else _QUICK_STEPS / min(translator.ways, _QUICK_STEPS)
-    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))))
+    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))), translator.sizes[0])
 
 
 def _without_prefix(text: str, flags: str) -> tuple[str, str]:
@@ -426,7 +428,7 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
     A caller that only asks whether there is a match can pass `longest=False`, to skip the search for the longest one.
     """
-    compiled, quick_characters = _compiled(pattern, flags, longest)
+    compiled, quick_characters, _ = _compiled(pattern, flags, longest)
     if len(value) <= quick_characters:
         if _TRIVIAL_SHARE * len(value) > quick_characters:
             pause(MOMENT_STEPS // 4)
@@ -438,7 +440,7 @@ def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Itera
     """Yield all matches from `start` on. The timeout grows with the text's length."""
     if start > len(value):
         return
-    compiled, quick_characters = _compiled(pattern, flags, True)
+    compiled, quick_characters, _ = _compiled(pattern, flags, True)
     if len(value) <= min(quick_characters, _FEW_CHARACTERS):
         pause(len(value) // 8)
         yield from compiled.finditer(value, start)

@@ -11,13 +11,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.large_values import text_cache
 from txndb.sql.types.nested.fields import read_field
 
 EMPTY: Final = "empty"
@@ -114,7 +114,7 @@ def _moved(bound: int | None, by_one: bool, discrete: tuple[int, int, str]) -> i
     return bound + 1
 
 
-@lru_cache(maxsize=4096)
+@text_cache(4096)
 def parts(value: str) -> Range | None:
     """Return the bounds of a value, or None for the empty range."""
     if value == EMPTY:

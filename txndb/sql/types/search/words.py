@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache, lru_cache, reduce
+from functools import cache, reduce
 from itertools import count, pairwise
 from typing import Final, Literal, NamedTuple
 
@@ -16,7 +16,7 @@ import regex
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import paced, pause
+from txndb.sql.large_values import paced, pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.match_time import MATCH_S_MAX, all_matches
 from txndb.sql.types.search import queries, vectors
@@ -111,7 +111,7 @@ def _english_stem(word: str) -> str:
     return word if len(word) > 1000 else str(EnglishStemmer().stemWord(word))
 
 
-@lru_cache(maxsize=32768)
+@text_cache(32768)
 def _english(word: str) -> str:
     """Return a word's lexeme under the configuration `english`, which does not stem words with digits."""
     return word if re.search("[0-9]", word) else _english_stem(word)
