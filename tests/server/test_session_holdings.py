@@ -106,7 +106,10 @@ HOLDINGS: dict[str, tuple[str, Callable[[int], bytes], str]] = {
     ),
     "names of local settings": (
         "BEGIN",
-        _sql(f"SELECT set_config('app.' || {WIDE}, NULL, true)"),
+        _sql(
+            f"DO $$ BEGIN PERFORM set_config('app.' || {WIDE}, NULL, true); "
+            "EXCEPTION WHEN undefined_object THEN NULL; END $$"
+        ),
         "settings",
     ),
     "settings under savepoints": (

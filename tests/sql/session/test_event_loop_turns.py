@@ -74,7 +74,11 @@ def _check_turns(sql: str, expected: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", STATEMENTS)
-def test_statement_yields_to_the_event_loop_at_short_intervals(name: str) -> None:
+def test_statement_yields_to_the_event_loop_at_short_intervals(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for limit in ("MOMENT_S", "LEASEHOLDER_S"):  # The slow matches must exceed these on any machine.
+        monkeypatch.setattr(match_time, limit, 0.002)
     _check_turns(*STATEMENTS[name])
 
 
