@@ -95,17 +95,53 @@ def test_full_disks_accept_only_the_statements_that_help_to_empty_them(free_byte
 
 
 def test_ordinary_role_cannot_use_up_the_reserve(monkeypatch) -> None:
-    monkeypatch.setattr(disk_reserve, "REPEATABLE_MAX", 2)
+    monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 3 * disk_reserve.WRITE_BYTES)
     world = _world()
     world.at(1, "CREATE ROLE filler", "ALTER TABLE junk OWNER TO filler")
     _fill_disks(world)
     session = world.connect(1)
-    world.execute(session, "SET SESSION AUTHORIZATION filler", "TRUNCATE junk", "TRUNCATE junk")
+    world.execute(session, "SET SESSION AUTHORIZATION filler", "TRUNCATE junk")
     with pytest.raises(DiskFullError, match="its share"):
-        world.execute(session, "TRUNCATE junk")
+        world.execute(session, "TRUNCATE junk", "TRUNCATE junk")
     with pytest.raises(TxndbError, match="must be superuser"):
         world.execute(session, PURGE)
     world.execute(session, "DROP TABLE junk")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("repeated", ["ALTER ROLE filler PASSWORD '{}'", "DROP INDEX i{}"])
+def test_share_of_the_reserve_counts_the_size_of_rewritten_definitions(repeated: str, monkeypatch) -> None:
+    monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 250_000)
+    world = _world()
+    world.at(1, "CREATE ROLE filler", *(f"CREATE INDEX i{number} ON lower (k)" for number in range(3)))
+    large = "x" * 100_000
+    world.at(1, f"ALTER ROLE filler SET app.x = '{large}'", f"ALTER TABLE lower ADD v text DEFAULT '{large}'")
+    world.at(1, "ALTER TABLE lower OWNER TO filler")
+    _fill_disks(world)
+    session = world.connect(1)
+    world.execute(session, "SET SESSION AUTHORIZATION filler")
+    with pytest.raises(DiskFullError, match="its share"):
+        world.execute(session, *map(repeated.format, range(3)))
+    world.execute(session, "DROP TABLE lower")
+    world.at(1, "ALTER ROLE filler NOLOGIN")
+
+
+@pytest.mark.slow
+def test_advisory_locks_count_toward_the_share_of_the_reserve(monkeypatch) -> None:
+    monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 2 * disk_reserve.WRITE_BYTES)
+    world = _world()
+    world.at(1, "CREATE ROLE filler", "CREATE ROLE boss SUPERUSER")
+    locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(3)]
+    session = world.connect(1)
+    world.execute(session, "SET SESSION AUTHORIZATION filler", *locks, "SELECT pg_advisory_lock(7)")
+    _fill_disks(world)
+    world.execute(session, *locks[:2])
+    with pytest.raises(DiskFullError, match="its share"):
+        world.execute(session, locks[2])
+    assert world.execute(session, "SELECT pg_advisory_unlock(7)") == [(True,)]
+    world.at(1, "SET SESSION AUTHORIZATION boss", *locks)
+    _fill_disks(world, 4 * LOG_ROOM_BYTES_MIN)
+    world.execute(session, *locks)
 
 
 def test_older_cluster_version_has_no_reserve_because_its_followers_would_drop_the_entry() -> None:
@@ -136,13 +172,15 @@ def test_purged_history_is_refused_and_other_tables_keep_theirs(statements: list
     assert world.at(3, in_the_past, "SELECT * FROM lower, upper") == [(1, 1)]
 
 
-@pytest.mark.parametrize("protector", ["backup", "slot"])
+@pytest.mark.parametrize("protector", ["backup", "slot", "snapshot"])
 def test_purge_keeps_protected_data_unless_told_otherwise(protector: str) -> None:
     world = _world()
     if protector == "backup":
         node = world.node(1)
         protected = ProtectedTimestamp(node.clock.now(), ())
         world.run(world.connect(1).run(lambda _: ProtectedTimestamps(node, "location").add(protected)))
+    elif protector == "snapshot":
+        world.execute(world.connect(2), "BEGIN READ ONLY", "SELECT pg_export_snapshot()")
     else:
         world.at(1, "CREATE PUBLICATION p FOR ALL TABLES")
         world.at(1, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')", "UPDATE junk SET v = ''")

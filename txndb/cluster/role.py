@@ -19,7 +19,7 @@ from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Item, Member
 from txndb.cluster.wire.routes import Routes
-from txndb.primitives.ids import NodeId
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.session.cluster import Purged
@@ -48,6 +48,9 @@ class PeriodicWork(Protocol):
 
     async def slot_protections(self) -> list[ProtectedTimestamp]:
         """Read the protected timestamps of the replication slots."""
+
+    async def all_shared_snapshots(self) -> list[Timestamp]:
+        """Return the timestamps of the snapshots that the sessions of all nodes have exported or imported."""
 
     def shared_snapshots(self) -> list[int]:
         """Return the timestamps of the snapshots that this node's sessions have exported or imported."""

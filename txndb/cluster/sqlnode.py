@@ -27,7 +27,7 @@ from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
-from txndb.primitives.ids import NodeId
+from txndb.primitives.ids import NodeId, Timestamp
 from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.adoption import JobAdopter
@@ -167,6 +167,11 @@ class SqlNode:
                 await txn.commit()
 
         await run(self._node, write, attempts_max=1)
+
+    async def all_shared_snapshots(self) -> list[Timestamp]:
+        """Return the timestamps of the snapshots that the sessions of all nodes have exported or imported."""
+        survey = await self.services.sessions.survey()
+        return [Timestamp(at) for session in survey.sessions for at in session.snapshots.values()]
 
     def shared_snapshots(self) -> list[int]:
         """Return the timestamps of the snapshots that this node's sessions have exported or imported."""

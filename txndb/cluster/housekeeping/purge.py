@@ -96,6 +96,8 @@ class Purge:
         protections = []
         if not request.ignores_protection:
             protections = [*await read_protections_in_force(node), *await node.sql.slot_protections()]
+            # A shared snapshot gets a stored protection only when it is old.
+            protections += [ProtectedTimestamp(at, ()) for at in await node.sql.all_shared_snapshots()]
         report = PurgeReport()
         deadline_us = node.env.time.monotonic_us() + ROUND_US
         for replica in list(node.store.leaders()):

@@ -133,7 +133,8 @@ async def _ddl_in(
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
-        session.services.disk_reserve.check(c, node)
+        assert block.catalog is not None
+        session.services.disk_reserve.check(c, node, block.catalog, outcome.catalog)
         _count_definitions(session, block, outcome.catalog)
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage

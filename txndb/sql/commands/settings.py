@@ -121,7 +121,7 @@ async def alter_settings(
             warn_if_misleading(name, value, session.context.locks.warn)
             kept.append(Setting(name.lower(), value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
-        session.services.disk_reserve.check(c, node)
+        session.services.disk_reserve.check(c, node, c.x.catalog, c.catalog)
         used.set_catalog(c.catalog)
         used.audited += (audit_line(session.context, source.text),)
         return Result(tag)

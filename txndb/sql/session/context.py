@@ -72,6 +72,7 @@ class SessionContext:
         self.inbox = Inbox(services.notifications, info, self.holdings)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
+        self.locks.check_disk_space = lambda: services.disk_reserve.check_advisory_lock(self.functions)
         self.search_path = SearchPath(self.functions, lambda text: self.locks.warn(text))
         self.identity = Identity(role, self.functions, settings, self.search_path)
         settings.permit = self.identity.permit

@@ -62,6 +62,8 @@ class AdvisoryLocks:
         self._charge = holdings.charge(MemoryKind.ADVISORY_LOCKS)
         self._notifications = notifications
         self._info = info
+        self.check_disk_space: Callable[[], None] = lambda: None
+        """Raises if a full disk has no room for another lock of this session."""
         self.warn: Callable[[str], None] = lambda text: None
         self._session_locks: SessionCounts = {}
         """How many times the session holds each session-level lock, by (lock name, whether it is shared)."""
@@ -134,6 +136,7 @@ class AdvisoryLocks:
                 raise sql_error(
                     SqlState.OUT_OF_MEMORY, f"a session may hold at most {HELD_MAX} advisory locks"
                 )
+            self.check_disk_space()
             self._charge.resize(LOCK_BYTES * (len(self._acquisition_numbers) + 1))
             if not await self._try_store(request, self._lock_wait_us()):
                 return False
