@@ -206,6 +206,19 @@ def test_row_codecs_of_dropped_tables_are_evicted_from_the_cache():
     assert 0 < run_async(run()) < MEMO_SWEEP_MIN
 
 
+def test_routines_compiled_for_many_search_paths_do_not_fill_the_memory(monkeypatch):
+    monkeypatch.setattr("txndb.sql.catalog.snapshot.MEMO_WEIGHT_MAX", 5_000)
+
+    async def run():
+        root = await Database().session()
+        await _execute(root, "CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'")
+        for number in range(60):
+            await _execute(root, f"SET search_path = public, s{number}; SELECT f()")
+        return len(root.context.functions.catalog.memo)
+
+    assert 0 < run_async(run()) < 20
+
+
 @pytest.mark.parametrize(
     ("sql", "reads_catalog"),
     [

@@ -74,6 +74,7 @@ Change = tuple[Descriptor | None, Descriptor | None]
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
 MEMO_SWEEP_MIN: Final = 256
+MEMO_WEIGHT_MAX: Final = 2 * 1024 * 1024
 _FUNCTIONS: Final = "functions"
 _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 
@@ -522,12 +523,15 @@ class CacheInputs:
 class Memo:
     """A cache of values computed from the catalog, each valid until a catalog entry that it was computed from changes.
 
-    Stale values are removed whenever the number of values has doubled.
+    Stale values are removed whenever the number of values has doubled. A value whose key a session can vary at will has
+    a *weight*, about the length of its source text. The oldest of those are removed beyond `MEMO_WEIGHT_MAX`.
     """
 
     def __init__(self) -> None:
         self._values: dict[object, tuple[Any, CacheInputs]] = {}
         self._sweep_at = MEMO_SWEEP_MIN
+        self._weights: dict[object, int] = {}
+        self._weight = 0
 
     def __len__(self) -> int:
         return len(self._values)
@@ -537,11 +541,18 @@ class Memo:
         found = self._values.get(key)
         return found[0] if found is not None and found[1].unchanged_in(catalog) else None
 
-    def put(self, catalog: Catalog, key: object, value: object, inputs: CacheInputs) -> None:
+    def put(self, catalog: Catalog, key: object, value: object, inputs: CacheInputs, weight: int = 0) -> None:
         if len(self._values) >= self._sweep_at:
             self._values = {k: found for k, found in self._values.items() if found[1].unchanged_in(catalog)}
             self._sweep_at = max(MEMO_SWEEP_MIN, 2 * len(self._values))
         self._values[key] = value, inputs
+        if weight:
+            self._weight += weight - self._weights.pop(key, 0)
+            while self._weight > MEMO_WEIGHT_MAX and self._weights:
+                oldest = next(iter(self._weights))
+                self._weight -= self._weights.pop(oldest)
+                self._values.pop(oldest, None)
+            self._weights[key] = weight
 
 
 def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None]) -> tuple[Descriptor, ...]:

@@ -120,11 +120,14 @@ class CallStack:
         """Return the transaction's catalog, which records each look-up as a dependency of the transaction."""
         return self.context.use_catalog(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
-    def cached(self, key: object, make: Callable[[BindContext], T]) -> T:
+    def cached(
+        self, key: object, make: Callable[[BindContext], T], weigh: Callable[[T], int] | None = None
+    ) -> T:
         """Return `make(bind_context)`, cached under `key` and the role until a catalog entry that it looked up changes.
 
         Those look-ups become dependencies of the transaction, also on a cache hit. Anything else that the result
-        depends on must be part of `key`. With the key None, the result is not cached.
+        depends on must be part of `key`. With the key None, the result is not cached. If sessions can vary the key
+        without limit, `weigh` must return the result's weight in the cache.
         """
         block = self.block
         context = self.context
@@ -145,8 +148,9 @@ class CallStack:
                 finally:
                     context.functions.catalog = outer
                 if found is not None and key is not None:
+                    weight = 0 if weigh is None else weigh(found[0])
                     catalog.memo.put(
-                        catalog, (key, context.info.privileges_key), found, CacheInputs(recording)
+                        catalog, (key, context.info.privileges_key), found, CacheInputs(recording), weight
                     )
             if found is not None and block.may_use(found[1]) and (not found[2] or block.may_read_catalog()):
                 return cast(T, found[0])

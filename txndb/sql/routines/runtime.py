@@ -46,6 +46,8 @@ DEPTH_MAX: Final = 1000
 """The maximum depth of nested function calls."""
 CALLS_A_STACK: Final = 4
 """After this many nested calls, execution moves to a new stack, to stay below Python's recursion limit."""
+ROUTINE_WEIGHT_MIN: Final = 500
+"""The weight that a compiled routine has in the cache in addition to its text."""
 
 
 class Routines:
@@ -123,8 +125,11 @@ class Routines:
                 use_type(st.catalog.tracking(None), type_.oid)
             return CompiledRoutine(function, body, call.result)
 
-        info = self._context.info
-        return self.call_stack.cached((call, trigger and trigger.id, info.search_path), make)
+        def weigh(routine: CompiledRoutine) -> int:
+            return ROUTINE_WEIGHT_MIN + len(routine.function.body) + sum(map(len, path))
+
+        path = self._context.info.search_path
+        return self.call_stack.cached((call, trigger and trigger.id, path), make, weigh)
 
     def call(
         self,
