@@ -62,7 +62,7 @@ async def commit(
         return Result("COMMIT")
     transactions = session.transactions
     if not block.state.has_failed:
-        await session.queries.persist_holdable_cursors()
+        await transactions.persist_cursors()
     transactions.leave(keep_settings=not block.state.has_failed)
     if block.state.has_failed:
         await block.rollback()

@@ -208,6 +208,7 @@ class Transactions:
             if block.own_ddl:
                 self.after_ddl(block)
         except BaseException:
+            self.queries.drop_cursors_of(block)
             self._restore_settings(block)
             raise
         finally:
@@ -238,12 +239,22 @@ class Transactions:
     async def commit_implicit(self) -> None:
         """Commit the implicit transaction at the end of a pipeline or query string. An explicit one stays open."""
         if self.in_implicit:
-            try:
-                await self.queries.persist_holdable_cursors()
-            except BaseException:
-                await self.drop_implicit()
-                raise
+            await self.persist_cursors()
             await self.commit_or_keep_age(self.leave(keep_settings=True))
+
+    async def persist_cursors(self) -> None:
+        """Read the rest of the cursors WITH HOLD before the commit. If that fails, roll the transaction back."""
+        block = self.current
+        if block is None or not self.queries.cursors:
+            return
+        try:
+            await self._run_or_roll_back(block, self.queries.persist_holdable_cursors())
+        except BaseException as error:
+            self.leave(keep_settings=False)
+            self.queries.drop_cursors_of(block)
+            if isinstance(error, RetryError):
+                self.keep_age(block)
+            raise
 
     async def commit_or_keep_age(self, block: Block) -> None:
         """Commit a transaction that only the client can retry. After a conflict, save its age (wound-wait priority) for

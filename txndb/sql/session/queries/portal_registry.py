@@ -74,6 +74,10 @@ class OpenQueries:
             if cursor.hold and not cursor.persisted and not cursor.broken:
                 await cursor.persist()
 
+    def drop_cursors_of(self, block: Block) -> None:
+        """Drop the cursors of a transaction whose commit has failed, including those WITH HOLD."""
+        self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.block is not block}
+
     async def close_cursors(self) -> None:
         """Close all cursors."""
         while self.cursors:
