@@ -376,9 +376,9 @@ def test_scan_page_ends_at_its_time_limit_even_without_matching_rows(reverse: bo
         page = mvcc.Scanner(engine, start, end, TIMESTAMP_MAX).scan(
             start, end, reverse=reverse, predicate=lambda key, value: False, is_over=is_over
         )
-        assert not page.rows and page.examined <= 4 * mvcc.LOOK_EVERY
+        assert not page.rows and page.examined <= 4  # A filter may be slow, so each row checks the time.
         pages += 1
         if page.resume_key is None:
             break
         start, end = (start, page.resume_key) if reverse else (page.resume_key, end)
-    assert pages == -(-1000 // (4 * mvcc.LOOK_EVERY))
+    assert pages in (250, 251)

@@ -48,7 +48,7 @@ SCAN_EXAMINED_MAX: Final = 65_536
 loop.
 """
 LOOK_EVERY: Final = 16
-"""A scan checks its deadline once per this many keys.
+"""A scan without a filter checks its deadline once per this many keys.
 
 A check costs a fifth of reading one key, so it is not made every time. It cannot be rare either, because filtering
 a single row may take a millisecond.
