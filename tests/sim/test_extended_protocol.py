@@ -128,9 +128,9 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     async def skip_materialize(portals: object, block: object) -> None:
         """Inject a bug: do not buffer the remaining rows of partly fetched portals."""
 
-    assert _violation("append", seed=16) == ""
+    assert _violation("append", seed=31) == ""
     monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", skip_materialize)
-    assert "LookError: a portal over SELECT" in _violation("append", seed=16)
+    assert "LookError: a portal over SELECT" in _violation("append", seed=31)
 
 
 @pytest.mark.slow
