@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -15,14 +16,16 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 import psycopg
 import pytest
 
 from tests.support.waiting import wait_until
+from txndb.cluster.loop_watch import STARVED_LATE_US
 from txndb.host.platform import resident_bytes_of
 from txndb.resources.limits import BUSY_US_MAX, HEARTBEAT_US
-from txndb.tools.localcluster import LocalCluster, wait_replicated
+from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 pytestmark = [pytest.mark.process, pytest.mark.alone]
 
@@ -90,6 +93,14 @@ def terms(cluster: LocalCluster) -> dict[int, int]:
         for replica in node.status()["ranges"]:
             highest[replica["range"]] = max(highest.get(replica["range"], 0), replica["term"])
     return highest
+
+
+def loop_lag_us(node: LocalNode) -> float:
+    with urlopen(f"http://{node.info.http}/metrics") as response:
+        (seconds,) = re.findall(
+            r"^txndb_event_loop_lag_seconds\S* (\S+)", response.read().decode(), re.MULTILINE
+        )
+    return float(seconds) * 1e6
 
 
 def load(connection: psycopg.Connection, table: str, rows: int) -> None:
@@ -235,5 +246,7 @@ def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
                 after = terms(cluster)
                 assert after == before or silent_us >= BUSY_US_MAX
                 before = after
+                # With one pause right after another, the node would be slow, and transfer its leases.
+                wait_until(lambda: loop_lag_us(leader) < STARVED_LATE_US)
             leader.kill()
             connection.execute("INSERT INTO t VALUES (10)")
