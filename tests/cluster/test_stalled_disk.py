@@ -80,6 +80,19 @@ def test_all_nodes_name_the_stalled_disk_and_only_its_node_fails_the_health_chec
     assert not any(world.node(number).health.troubles for number in (1, 2, 3))
 
 
+def test_node_whose_writes_all_take_long_gives_up_its_leases():
+    world = cluster()
+    session = world.connect(2)
+    for worker in world.hosts[0].env.workers:
+        worker.slowdown = 1200  # A write then takes a third of a second, which is no stall.
+    for _ in range(8):
+        world.execute(session, "UPDATE t SET v = v + 1")
+    world.wait(2)
+    assert lease_count(world, 1) == 0 and not world.node(1).health.why_not_serving()
+    assert "the disk is slow" in world.node(1).health.troubles["disk"]
+    world.run(session.execute("UPDATE t SET v = v + 1"), bound_s=0.2)
+
+
 def test_tasks_do_not_pile_up_behind_a_stalled_disk():
     world = cluster()
     stall(world, 1)

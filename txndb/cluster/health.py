@@ -261,6 +261,8 @@ class Health:
         troubles = self._collations.troubles()
         if disk_problem := node.store.disk.problem():
             troubles["disk"] = disk_problem
+        elif node.store.disk.is_slow:
+            troubles["disk"] = "the disk is slow, so this node avoids leases. Check the data volume"
         if node.loop_watch.is_slow:
             troubles["slow"] = loop_watch.PROBLEM
         else:

@@ -1,4 +1,4 @@
-"""Keeps leases off a node whose disk has stalled or whose event loop is slow (rules A1 and A3).
+"""Keeps leases off a node whose disk has stalled or is slow, or whose event loop is slow (rules A1 and A3).
 
 Such a node is *unfit*, and stays so for a probation after it has recovered. It gets no leases, transfers those that it
 has to fit nodes, and lets them campaign first. It still leads the ranges that no fit node can lead.
@@ -36,7 +36,7 @@ class Fitness:
         node = self._node
         disk = node.store.disk
         now_us = node.env.time.monotonic_us()
-        self._update_probation(disk.is_stalled or node.loop_watch.is_slow, now_us)
+        self._update_probation(disk.is_stalled or disk.is_slow or node.loop_watch.is_slow, now_us)
         is_unfit = now_us < self._failed_us + self._probation_us
         state = (disk.is_hanging, disk.is_stalled, node.loop_watch.is_slow, is_unfit)
         has_changed = state != self._state

@@ -7,6 +7,7 @@ although its result has not been delivered yet.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
@@ -21,6 +22,11 @@ STALLED_US: Final = 1_500_000
 leaders would hold elections, in which all locks are lost.
 """
 TICK_US_MAX: Final = 100_000
+RECENT_CALLS: Final = 6
+SLOW_US: Final = 200_000
+"""A disk is slow if its recent calls took this long on average. Each counts as at most twice that, so that one or two
+stalls are not enough.
+"""
 
 
 class WatchedIo:
@@ -30,13 +36,26 @@ class WatchedIo:
         self._io = io
         self._now_us = 0
         self._began_us: dict[asyncio.Future[Any], int] = {}
+        self._finished_us = 0
+        self._recent_us: deque[int] = deque(maxlen=RECENT_CALLS)
 
     def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
         future = asyncio.ensure_future(self._io.run(call))
         if not future.done():
             self._began_us[future] = self._now_us
-            future.add_done_callback(self._began_us.pop)
+            future.add_done_callback(self._on_done)
         return future
+
+    def _on_done(self, future: asyncio.Future[Any]) -> None:
+        started_us = max(
+            self._began_us.pop(future), self._finished_us
+        )  # It first waited for the earlier calls.
+        self._finished_us = self._now_us
+        self._recent_us.append(min(self._now_us - started_us, 2 * SLOW_US))
+
+    @property
+    def is_slow(self) -> bool:
+        return sum(self._recent_us) >= RECENT_CALLS * SLOW_US
 
     def advance(self, elapsed_us: int) -> int:
         """Let time pass, and return the age of the oldest unfinished call, or 0 if there is none."""
@@ -73,6 +92,11 @@ class DiskWatch:
     @property
     def is_stalled(self) -> bool:
         return self.waited_us >= STALLED_US
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the Raft log's writes finish, but so late that the node should not lead."""
+        return self.log_io.is_slow
 
     def problem(self) -> str:
         """Describe the stall for an operator, or return "" if there is none."""
