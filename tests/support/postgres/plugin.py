@@ -54,7 +54,8 @@ def postgres_url() -> Iterator[str]:
     """Yield the URL of a temporary PostgreSQL server, or skip the test if PostgreSQL is not installed."""
     if find_postgres() is None:
         pytest.skip(NOT_INSTALLED)
-    with temporary_postgres() as url:
+    # An ANALYZE at a random time would change the rows of `pg_class` while a test compares them.
+    with temporary_postgres(autovacuum=False) as url:
         yield url
 
 
