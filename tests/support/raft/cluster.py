@@ -174,6 +174,9 @@ class Member:
             ready = self.outstanding = raft.ready()
             if ready.sends_early and ready.must_persist:
                 self._send(ready)
+        elif self.held and raft.is_transferring:
+            for message in raft.take_transfer_messages():
+                self.cluster.send(message)
         return self.outstanding
 
     def finish(self) -> None:

@@ -16,7 +16,8 @@ and nothing happens except through these commands:
     silently COMMAND …         run the command without printing its trace
     snapshots fail|ok|wait     set the outcome of later snapshots ("wait": never sent or reported)
     isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
-    hold N | release N         stall or resume N's disk; while it is stalled, N's Ready stays outstanding
+    hold N | release N         stall or resume N's disk; while it is stalled, N's Ready stays outstanding, and N sends
+                               only the messages of a transfer
     status [N …] | log [N …] | lease N | peers N
 
 Most commands print a trace. In it, `1>2 …` is a message from replica 1 to 2, and `2: …` is something that replica 2

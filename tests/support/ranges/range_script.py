@@ -28,6 +28,8 @@ with later requests. An anchor is the key whose range stores the transaction's o
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
     newterm [lost=N]                       another leader on the same replicated state; the last N proposals are lost
     transfer [lost=N]                      like newterm, but `read_ts` and locks are handed over (L4)
+    transfer locks=N                       the same, but more than N locks are only offered, in pieces of that size
+    piece [lost]                           the next piece arrives (lost: it does not, and the new leader gives up)
     birth ID [handover=no]                 start the leaseholder of the range ID that a split created
     on ID                                  send later commands to this range
     time US                                advance the clock and fire due timers
@@ -48,6 +50,7 @@ leaseholder and range state.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -63,9 +66,9 @@ from txndb.ranges import api
 from txndb.ranges.command import Command as RangeCommand
 from txndb.ranges.command import GcCommand, OutcomeGcCommand, encode_command
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
-from txndb.ranges.handover import decode_handover
+from txndb.ranges.handover import HANDOVER_LOCKS_MAX, add_piece, decode_handover
 from txndb.ranges.leaseholder import Handover, Leaseholder
-from txndb.ranges.outputs import NotifyWounded, SendProbe, SendResponse, WakeIn
+from txndb.ranges.outputs import NotifyWounded, OfferLocks, SendProbe, SendResponse, WakeIn
 from txndb.ranges.state import RangeState, apply_entries, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
@@ -134,6 +137,8 @@ class ScriptRange:
 
         `propose` adds a trace line for each Raft proposal to the same list, so that the trace shows both in order.
         """
+        self.pieces: Iterator[bytes] = iter(())
+        """The locks that the last leaseholder has offered to its successor."""
         self.lease = True
         self.accepts = True
 
@@ -167,6 +172,8 @@ class ScriptRange:
                     case SendProbe(probe):
                         path = (probe.origin.attempt, probe.holder, probe.target.attempt)
                         self.script.say("probe " + " ".join(one.rstrip(b".").decode() for one in path))
+                    case OfferLocks(_, pieces):
+                        self.pieces = pieces
                     case WakeIn(delay_us):
                         self.script.wake(self, delay_us)
                     case _:
@@ -543,11 +550,28 @@ class RangeScript:
             at.carry_out()
 
     def _do_transfer(self, command: Command) -> None:
-        payload = self.at.leaseholder.freeze()
+        payload = self.at.leaseholder.freeze(int(command.options.get("locks", HANDOVER_LOCKS_MAX)))
         handover = decode_handover(payload, self.at.term + 1)
         assert handover is not None
-        self.say("handed over " + (" ".join(name_of(entry) for entry in handover.entries) or "nothing"))
+        if handover.is_arriving:
+            self.say("offered the locks in pieces")
+        else:
+            self.say("handed over " + (" ".join(name_of(entry) for entry in handover.entries) or "nothing"))
         self._do_newterm(command, handover)
+
+    def _do_piece(self, command: Command) -> None:
+        at = self.at
+        assert at.handover is not None and at.handover.table is not None
+        if command.args:
+            at.handover = None
+        else:
+            assert add_piece(at.handover, next(at.pieces, b""))
+            count = sum(
+                len(entry.points) + len(list(entry.spans)) for entry in at.handover.table.entries.values()
+            )
+            self.say(f"locks received: {count}" if at.handover.is_arriving else "all pieces have arrived")
+        at.serve()
+        self.say("serving" if at.leaseholder.serving else "not serving")
 
     def _do_newterm(self, command: Command, handover: Handover | None = None) -> None:
         at = self.at
