@@ -45,9 +45,8 @@ async def open_session(
         services.swept.add(found.id)
         try:
             for schema in orphaned_schemas(services, catalog, found.id):
-                session.context.info.temporary = (
-                    schema  # Nobody else can use it, so other nodes need not be asked.
-                )
+                # Nobody else can use the schema, so other nodes need not be asked.
+                session.context.info.temporary = schema
                 with session.context.identity.acting_as(None, ROOT_ROLE_ID):
                     await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
         except TxndbError as error:

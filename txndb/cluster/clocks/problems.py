@@ -36,9 +36,8 @@ def describe_error(clock: Clock) -> str:
             f"the clock's error of {format_duration(error_us)} ({clock.source.error_source()}) exceeds the "
             f"cluster's bound of {format_duration(clock.latest_bound_us)}"
         )
-    if (
-        fault := clock.source.fault()
-    ):  # The age of a measurement is left out, so that the message changes rarely.
+    # The age of a measurement is left out, so that the message changes rarely.
+    if fault := clock.source.fault():
         finding = f"{finding}, and {fault}"
     return f"{finding}. {_CHECK_DAEMON}"
 

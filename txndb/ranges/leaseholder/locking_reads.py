@@ -218,9 +218,8 @@ def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) 
     entry = parts.locks.find(request.attempt, request.token)
     if entry is not None:
         entry.successor = request.successor
-        if (
-            entry.waiters
-        ):  # A cancelled statement may still wait for a lock, which would hold the others back.
+        # A cancelled statement may still wait for a lock, which would hold the others back.
+        if entry.waiters:
             parts.locking.cancel_waits(entry, api.Wounded("its commit has begun"))
         entry.confirm_alive(parts.time.monotonic_us())
     return api.Ok()

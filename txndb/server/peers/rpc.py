@@ -97,10 +97,8 @@ _OPTIONS: Final = (
     ("grpc.max_send_message_length", FRAME_BYTES_MAX),
     ("grpc.enable_http_proxy", 0),
     ("grpc.so_reuseport", 0),
-    (
-        "grpc.use_local_subchannel_pool",
-        1,
-    ),  # Otherwise a new channel would share the connection of the one it replaces.
+    # Otherwise a new channel would share the connection of the one it replaces.
+    ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_concurrent_streams", 256),
 )
 

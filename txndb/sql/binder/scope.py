@@ -402,9 +402,8 @@ class BindContext:
                 return virtual
             found = self.catalog.schema(schema, self.info.database_id)
             if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
-                if (
-                    schema.startswith(PREFIX) and schema != self.info.temporary
-                ):  # Its definition may be outdated (D12).
+                # The definition of another session's temporary table may be outdated (D12).
+                if schema.startswith(PREFIX) and schema != self.info.temporary:
                     raise sql_error(
                         SqlState.FEATURE_NOT_SUPPORTED,
                         "cannot access temporary tables of other sessions",

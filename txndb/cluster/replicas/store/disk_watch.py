@@ -47,9 +47,8 @@ class WatchedIo:
         return future
 
     def _on_done(self, future: asyncio.Future[Any]) -> None:
-        started_us = max(
-            self._began_us.pop(future), self._finished_us
-        )  # It first waited for the earlier calls.
+        # The call first waited for the earlier ones.
+        started_us = max(self._began_us.pop(future), self._finished_us)
         self._finished_us = self._now_us
         self._recent_us.append(min(self._now_us - started_us, 2 * SLOW_US))
 
