@@ -16,9 +16,12 @@ from enum import Enum, auto
 from functools import lru_cache, wraps
 from heapq import merge
 from itertools import chain, islice
+from math import inf
 from sys import getsizeof
 from typing import Any, AnyStr, Final, TypeVar, cast
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import SMALL_BYTES, MemoryKind, Reservation
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import CannotWaitError, is_bridged, yield_point
@@ -37,6 +40,10 @@ LONG_INPUT_LENGTH: Final = 64 * 1024
 """A parameter or literal of this length is parsed on a greenlet."""
 CACHED_LENGTH_MAX: Final = 16 * 1024
 CACHED_TOTAL_MAX: Final = 16 * CACHED_LENGTH_MAX
+UNPAUSED_PIECE_STEPS: Final = 2 * STATEMENT_TURN_STEPS
+"""One piece of work, such as a search of one string, counts as at most this much if it cannot pause."""
+UNPAUSED_STEPS_MAX: Final = 10 * UNPAUSED_PIECE_STEPS
+"""A leaseholder gives up a filter that needs more work than this between two looks at the clock."""
 
 
 class Pausing(Enum):
@@ -49,6 +56,21 @@ class Pausing(Enum):
     """Long work raises `CannotWaitError`, so that a batched statement starts again alone."""
 
 
+class Allowance:
+    """How much more work the running call may do while its pauses are skipped. Such calls never overlap."""
+
+    __slots__ = ("steps",)
+
+    def __init__(self) -> None:
+        self.steps = inf
+
+    def spend(self, steps: int) -> None:
+        self.steps -= min(steps, UNPAUSED_PIECE_STEPS)
+        if self.steps < 0:
+            raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "the filter takes too long for a leaseholder")
+
+
+UNPAUSED: Final = Allowance()
 PAUSING: Final = ContextVar("pausing", default=Pausing.YIELDS)
 CHARGED: Final[ContextVar[Reservation | None]] = ContextVar("charged", default=None)
 """A reservation whose budget and owner are charged for the values that the running task builds."""
@@ -59,7 +81,9 @@ def pause(steps: int = 1) -> None:
     pausing = PAUSING.get()
     if pausing is Pausing.YIELDS:
         yield_point(steps)
-    elif pausing is Pausing.REFUSED and steps >= STATEMENT_TURN_STEPS // 4:
+    elif pausing is Pausing.SKIPPED:
+        UNPAUSED.spend(steps)
+    elif steps >= STATEMENT_TURN_STEPS // 4:
         raise CannotWaitError("a large value cannot be processed in a batch")
 
 

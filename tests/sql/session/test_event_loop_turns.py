@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import hashlib
 import time
 
 import pytest
@@ -20,6 +21,7 @@ SETUP = (
     "CREATE TABLE t (k int PRIMARY KEY, w text)",
     "INSERT INTO t SELECT g, repeat('a', 22) || '!' FROM generate_series(1, 16) g",
     "CREATE TABLE wide AS SELECT repeat(md5(g::text), 1000) AS w FROM generate_series(1, 30) g",
+    "CREATE TABLE huge AS SELECT repeat(md5('x'), 100000) AS w",
     "LISTEN c",
 )
 SLOW = r"w ~ '^(a|aa)+\1$'"
@@ -33,6 +35,15 @@ def _conditions(count: int, operator: str) -> str:
 STATEMENTS = {
     "many patterns": (f"SELECT count(*) FROM t WHERE k < 3 AND {_conditions(1100, 'NOT LIKE')}", "2"),
     "pushed-down patterns": (f"SELECT count(*) FROM wide WHERE {_conditions(250, 'NOT ILIKE')}", "30"),
+    "patterns on one huge row": (f"SELECT count(*) FROM huge WHERE {_conditions(200, 'NOT ILIKE')}", "1"),
+    "patterns of a write on one huge row": (
+        f"WITH d AS (DELETE FROM huge WHERE {_conditions(200, 'NOT ILIKE')} RETURNING 1) SELECT count(*) FROM d",
+        "1",
+    ),
+    "digest of a huge string": (
+        "SELECT md5(repeat('ab', 5000000) || 'c')",
+        hashlib.md5(b"ab" * 5_000_000 + b"c").hexdigest(),
+    ),
     "long pattern": ("SELECT repeat('ab', 20001) LIKE '%' || repeat('a_', 20000) || 'ab'", "t"),
     "slow matches": (f"SELECT count(*) FROM (SELECT {SLOW} AS m FROM t OFFSET 0) s WHERE NOT m", "16"),
     "slow pushed-down matches": (f"SELECT count(*) FROM t WHERE NOT {SLOW}", "16"),

@@ -12,7 +12,7 @@ import pytest
 from tests.support.timing import fewer_steps_than
 from txndb.errors import SqlError
 from txndb.sql import large_values
-from txndb.sql.large_values import PAUSING, Pausing
+from txndb.sql.large_values import PAUSING, UNPAUSED, UNPAUSED_STEPS_MAX, Pausing
 from txndb.sql.types import match_time, regexes
 from txndb.sql.types.text import patterns, regexfns
 
@@ -55,7 +55,11 @@ def test_patterns_too_complex_to_compile_are_rejected(pattern: str) -> None:
 
 
 @pytest.mark.parametrize("pair_count", [100, 2000])
-def test_leaseholder_gives_up_on_a_slow_like_pattern(pair_count: int) -> None:
+def test_leaseholder_gives_up_on_a_slow_like_pattern(
+    pair_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(UNPAUSED, "steps", UNPAUSED_STEPS_MAX)
+
     def match() -> None:
         PAUSING.set(Pausing.SKIPPED)
         patterns.like("a" * 1_000_000 + "b_", "%" + "a_" * pair_count + "c_%")

@@ -8,12 +8,16 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.functions.string import CONCATENATION
+from txndb.sql.large_values import pause
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
 from txndb.sql.types.encodings import Decoder, Encoding, encode, find_encoding
 from txndb.sql.types.text import patterns, strings
+
+HASHED_AT_ONCE_BYTES: Final = 4 * 1024 * 1024
 
 
 def _checked_index(size: int, index: int) -> int:
@@ -75,7 +79,11 @@ def _like_escape(pattern: bytes, escape: bytes) -> bytes:
 
 
 def digest(algorithm: str, data: bytes) -> bytes:
-    return hashlib.new(algorithm, data, usedforsecurity=False).digest()
+    hashed = hashlib.new(algorithm, data[:HASHED_AT_ONCE_BYTES], usedforsecurity=False)
+    for start in range(HASHED_AT_ONCE_BYTES, len(data), HASHED_AT_ONCE_BYTES):
+        pause(STATEMENT_TURN_STEPS)
+        hashed.update(data[start : start + HASHED_AT_ONCE_BYTES])
+    return hashed.digest()
 
 
 BUILTINS: Final[tuple[Builtin, ...]] = (

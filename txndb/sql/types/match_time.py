@@ -21,7 +21,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import is_bridged, wait
-from txndb.sql.large_values import PAUSING, Pausing, pause
+from txndb.sql.large_values import PAUSING, UNPAUSED_PIECE_STEPS, Pausing, pause
 
 T = TypeVar("T")
 Worker = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -30,7 +30,9 @@ MOMENT_S: Final = 0.005
 MOMENT_STEPS: Final = 100
 """What a search counts as, if it may have taken up to a moment."""
 LEASEHOLDER_S: Final = 0.015
-"""The time for a search at a leaseholder, which makes up to 16 of them without looking at the clock."""
+"""The time for a search at a leaseholder."""
+LEASEHOLDER_MOMENT_S: Final = 0.0005
+"""A leaseholder may make hundreds of searches that end within this time, but only a few longer ones."""
 TURN_S: Final = 0.2
 """The longest that a search runs on the event loop."""
 MATCH_S_MAX: Final = 0.5
@@ -52,13 +54,15 @@ def too_slow() -> SqlError:
 def timed(search: Callable[..., T], extra_s: float = 0.0) -> T:
     """Call `search`, which takes the keywords `timeout` and `concurrent`. Raise 54001 if it takes too long."""
     try:
-        if PAUSING.get() is Pausing.SKIPPED:
-            return search(timeout=LEASEHOLDER_S)
+        can_pause = PAUSING.get() is not Pausing.SKIPPED
         pause(MOMENT_STEPS)
         try:
-            return search(timeout=MOMENT_S)
+            return search(timeout=MOMENT_S if can_pause else LEASEHOLDER_MOMENT_S)
         except TimeoutError:
-            return _search_longer(search, MATCH_S_MAX + extra_s)
+            if can_pause:
+                return _search_longer(search, MATCH_S_MAX + extra_s)
+            pause(UNPAUSED_PIECE_STEPS)
+            return search(timeout=LEASEHOLDER_S)
     except TimeoutError:
         raise too_slow() from None
 

@@ -24,6 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
+from math import inf
 from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
@@ -41,7 +42,7 @@ from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, may_t
 from txndb.sql.executor.indexes.vector_index import ENTRY_KINDS
 from txndb.sql.executor.scans.pushdown import Columns, Groups, Nearest, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.large_values import PAUSING, Pausing
+from txndb.sql.large_values import PAUSING, UNPAUSED, UNPAUSED_STEPS_MAX, Pausing
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -373,22 +374,27 @@ class ProgramCompiler:
                     self._shapes.clear()
                 self._shapes[shape] = make
             found = _contained(make)([_unplain(v, k) for v, k in zip(values, kinds, strict=True)])
-            found = _contained_reducer(found) if isinstance(found, ScanReducer) else _contained(found)
+            if isinstance(found, ScanReducer):
+                found = _contained_reducer(found)
+            else:
+                found = _contained(found, UNPAUSED_STEPS_MAX)
             if len(self._programs) >= PROGRAMS_CACHED:
                 self._programs.clear()
             self._programs[program] = found
         return found
 
 
-def _contained(function: Callable[A, T]) -> Callable[A, T]:
+def _contained(function: Callable[A, T], steps_max: float = inf) -> Callable[A, T]:
     """Wrap a function of a program so that any exception becomes an SQL error of the statement.
 
-    At a leaseholder, the function never pauses, even if it runs on the greenlet of a local statement.
+    At a leaseholder, the function never pauses, even if it runs on the greenlet of a local statement. It raises
+    54001 after `steps_max` steps of work instead, and the gateway then evaluates the program.
     """
     skipped = Pausing.SKIPPED
 
     def call(*arguments: A.args, **named: A.kwargs) -> T:
         token = PAUSING.set(PAUSING.get() if AT_GATEWAY.get() else skipped)
+        UNPAUSED.steps = steps_max
         try:
             return function(*arguments, **named)
         except TxndbError:
@@ -396,6 +402,7 @@ def _contained(function: Callable[A, T]) -> Callable[A, T]:
         except Exception as error:
             raise InternalError("internal error in a pushed-down expression", detail=repr(error)) from error
         finally:
+            UNPAUSED.steps = inf
             PAUSING.reset(token)
 
     return call
@@ -404,7 +411,7 @@ def _contained(function: Callable[A, T]) -> Callable[A, T]:
 def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
     def start() -> tuple[Take, Callable[[], bytes]]:
         take, answer = reducer.start()
-        return _contained(take), _contained(answer)
+        return _contained(take, UNPAUSED_STEPS_MAX), _contained(answer)
 
     return msgspec.structs.replace(reducer, start=start)
 

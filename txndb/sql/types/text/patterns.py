@@ -15,9 +15,9 @@ import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import PAUSING, Pausing, pause, text_cache
+from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.lettercase import lower
-from txndb.sql.types.match_time import timed, too_slow
+from txndb.sql.types.match_time import timed
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]
@@ -26,8 +26,6 @@ COMPILED_CHARS_MAX: Final = 256
 """A longer run with the wildcard `_` is compiled in parts, because that takes ten microseconds for each character."""
 CHARS_PER_STEP: Final = 512
 UNTIMED_COMPARISONS_MAX: Final = 100_000
-PARTS_TESTED_MAX: Final = 5_000
-"""A leaseholder, which cannot pause, gives up the search for a long run after it has tested this many parts."""
 
 
 @text_cache(1024)
@@ -185,7 +183,6 @@ def _long_finder(run: Run) -> Callable[[str, int], int]:
     part_count = len(run) // COMPILED_CHARS_MAX
 
     def find(value: str, at: int) -> int:
-        work = 0
         while (end := find_beginning(value, at)) >= 0:
             at = end - COMPILED_CHARS_MAX
             if at + len(run) > len(value):
@@ -194,9 +191,6 @@ def _long_finder(run: Run) -> Callable[[str, int], int]:
                 return at + len(run)
             at += 1
             pause(part_count)
-            work += part_count
-            if work > PARTS_TESTED_MAX and PAUSING.get() is Pausing.SKIPPED:
-                raise too_slow()
         return -1
 
     return find
