@@ -853,8 +853,7 @@ class LockTable:
         """Remove all locks at or above the split key `cut`, and return them as entries with the same tokens (R1).
 
         If a prepared transaction has no write in one half, it becomes an ACTIVE reader there, and may be wounded (R4).
-        If it has already committed, it needs no locks in that half, because later writes go above `max_applied_ts`,
-        which in both halves is above its reads.
+        If it is in commit wait, it keeps its locks in both halves, or their next holder could read below its commit.
 
         Waiting requests stay in the queue. The caller must already have answered those that touch the right half.
         """
@@ -910,11 +909,11 @@ class LockTable:
 
     def _outlives_split(self, half: LockEntry) -> bool:
         """Whether a transaction keeps its lock entry in this half of a split range. If it has no write there, it is
-        treated as a reader, or is removed if it has committed (R4).
+        treated as a reader, or is removed if its commit wait is over (R4).
         """
-        if half.state is EntryState.ACTIVE or half.writes:
+        if half.state in (EntryState.ACTIVE, EntryState.COMMITTING) or half.writes:
             return True
-        if half.state is EntryState.COMMITTING or half.resolved_until:
+        if half.resolved_until:
             return False
         half.state = EntryState.ACTIVE
         half.bound = Timestamp(0)
