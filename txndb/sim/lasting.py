@@ -9,7 +9,7 @@ a node whose disk has stalled, or that hardly gets the processor, must say so. N
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -51,6 +51,14 @@ _SET_UP_US: Final = 60_000_000
 _ERRORS: Final = (TxndbError, ConnectionLostError)
 
 
+def is_leaving(host: SimHost, hosts: Sequence[SimHost]) -> bool:
+    """Return whether a node is being decommissioned, as far as any node knows. It may then stop at any time."""
+    nodes = [one.core.node for one in hosts if one.ready and isinstance(one.core, NodeCore)]
+    return isinstance(host.core, NodeCore) and any(
+        host.core.node.node in node.policy.stages for node in nodes
+    )
+
+
 class LastingFault:
     """One lasting fault and its check. Violations go to `complain`."""
 
@@ -58,7 +66,9 @@ class LastingFault:
         self._scene = scene
         self._complain = complain
         self._nodes = {
-            host: host.core.node for host in scene.hosts if host.ready and isinstance(host.core, NodeCore)
+            host: host.core.node
+            for host in scene.hosts
+            if host.ready and isinstance(host.core, NodeCore) and not is_leaving(host, scene.hosts)
         }
 
     def is_possible(self) -> bool:

@@ -490,9 +490,12 @@ class World:
 
     def _client(self, number: int) -> Client:
         drawn = 0 <= number < self.options.clients
+        is_final = self.phase == "verdict"
         return Client(
             number,
-            self.hosts,
+            [host for host in self.hosts if not lasting.is_leaving(host, self.hosts)]
+            if is_final
+            else self.hosts,
             derive(self.options.seed, "client", number),
             self.history,
             self._count,
