@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.policy import ClusterSettings, Policy
-from txndb.encoding.keys import index_prefix
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import KeyExistsError, OutcomeUnknownError, UnavailableError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
@@ -22,7 +22,7 @@ from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn
 from txndb.txn.routing import RangeCache
 
-PREFIX = index_prefix(9_000, 1)
+PREFIX = IndexLocation(9_000, 1).prefixes[0]
 A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
 """A and B lie in one range, and Y and Z in the next."""
 

@@ -20,7 +20,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.cluster.node import Node
-from txndb.encoding.keys import index_prefix
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import OutcomeUnknownError, TxndbError
 from txndb.primitives.ids import AttemptId, NodeId, Timestamp
 from txndb.ranges import api
@@ -30,7 +30,7 @@ from txndb.txn.commit.anchor import AnchorClient
 from txndb.txn.routing import Transmissions
 from txndb.txn.state import CommitState, Phase
 
-PREFIX = index_prefix(9_000, 1)
+PREFIX = IndexLocation(9_000, 1).prefixes[0]
 COUNTER_KEYS = [PREFIX + bytes([letter]) for letter in b"abcdef"]
 """The keys of the counters that the transactions increment.
 

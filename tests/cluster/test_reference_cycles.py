@@ -11,12 +11,12 @@ from contextlib import suppress
 import pytest
 
 from tests.support.cluster.lease_world import leased
-from txndb.encoding.keys import index_prefix
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import KeyExistsError
 from txndb.txn.api import Lock
 from txndb.txn.buffer.write_buffer import WriteBuffer
 
-KEY = index_prefix(9_000, 1) + b"k"
+KEY = IndexLocation(9_000, 1).prefixes[0] + b"k"
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from txndb.encoding import keys
+from txndb.encoding.locations import IndexLocation
 
 VALUES: dict[str, st.SearchStrategy[Any]] = {
     "bool": st.booleans(),
@@ -155,9 +156,9 @@ def test_the_key_space_is_divided_as_documented() -> None:
     user = [
         keys.META + b"x",
         keys.SYSTEM + b"x",
-        keys.index_prefix(1, 1),
-        keys.index_prefix(1, 2),
-        keys.index_prefix(300, 1),
+        IndexLocation(1, 1).prefixes[0],
+        IndexLocation(1, 2).prefixes[0],
+        IndexLocation(300, 1).prefixes[0],
     ]
     assert user == sorted(user) and all(keys.KEY_MIN < key < keys.KEY_MAX for key in user)
     engine = [
@@ -167,13 +168,15 @@ def test_the_key_space_is_divided_as_documented() -> None:
         keys.data_key(b"", 5),
     ]
     assert engine == sorted(engine)
-    assert keys.table_prefix(300) < keys.index_prefix(300, 9) < keys.prefix_end(keys.table_prefix(300))
+    assert (
+        keys.table_prefix(300) < IndexLocation(300, 9).prefixes[0] < keys.prefix_end(keys.table_prefix(300))
+    )
     low, high = keys.range_span(7)
     assert low <= keys.range_key(7, b"") and keys.range_key(7, b"\xff" * 5) < high <= keys.range_key(8, b"")
-    assert keys.decode_table_prefix(keys.index_prefix(300, 2) + b"\x28") == (
+    assert keys.decode_table_prefix(IndexLocation(300, 2).prefixes[0] + b"\x28") == (
         300,
         2,
-        len(keys.index_prefix(300, 2)),
+        len(IndexLocation(300, 2).prefixes[0]),
     )
     assert keys.decode_table_prefix(keys.META) is None
 

@@ -25,7 +25,7 @@ from txndb.cluster.sequencepeers import SequencePeers
 from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
-from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.releases.versions import Since
@@ -229,7 +229,13 @@ class SqlNode:
             await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         return sizes
 
-    async def takes_much_space(self, start: bytes, end: bytes) -> bool:
+    async def takes_much_space(self, index: IndexLocation) -> bool:
+        for start, end in index.spans:
+            if await self._holds_much(start, end):
+                return True
+        return False
+
+    async def _holds_much(self, start: bytes, end: bytes) -> bool:
         """Whether a key span is known to hold `RETIRED_BYTES_MIN`, from this node's replicas or from whole ranges."""
         if holds_much(self._node.engine, start, end):
             return True
@@ -293,14 +299,20 @@ class SqlNode:
             await self.split(key)
             self._bucket_starts.add(key)
 
-    async def on_emptied(self, table_id: int, index_id: int) -> None:
+    async def on_emptied(self, index: IndexLocation) -> None:
         """Let the ranges of a dropped table or index be merged away, and remove a dropped table's zone."""
         node = self._node
-        start = index_prefix(table_id, index_id)
+        table_id = index.table_id
         if node.version_in_use < Since.PLACEMENT:
             return
-        ranges = await self.ranges(start, prefix_end(start))
-        await self.control.unsplit([shape.start for shape in ranges if shape.start >= start])
+        await self.control.unsplit(
+            [
+                shape.start
+                for start, end in index.spans
+                for shape in await self.ranges(start, end)
+                if shape.start >= start
+            ]
+        )
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
             await self.control.configure_zone(table_id, {})
 

@@ -65,10 +65,12 @@ _TABLE_ORDERS: Final[dict[str, Callable[[_Table], Any]]] = {
 }
 
 
-def _ranges_of_table(ranges: Sequence[_Range], table_id: int) -> Sequence[_Range]:
-    start = table_prefix(table_id)
-    first = bisect_right(ranges, start, key=lambda one: one.descriptor.end)
-    return ranges[first : bisect_left(ranges, prefix_end(start), key=lambda one: one.descriptor.start)]
+def _ranges_of_table(ranges: Sequence[_Range], table: TableDesc) -> Sequence[_Range]:
+    places: set[int] = set()
+    for start, end in table.key_spans:
+        first = bisect_right(ranges, start, key=lambda one: one.descriptor.end)
+        places.update(range(first, bisect_left(ranges, end, key=lambda one: one.descriptor.start)))
+    return [ranges[place] for place in sorted(places)]
 
 
 def _table_link(one: TableDesc) -> Html:
@@ -119,7 +121,7 @@ class DataPages:
         ranges = await self._ranges()
         sizes = await self._reader.sizes()
         tables = [
-            _Table(one, statistics.summary(one.id).rows, sizes.get(one.id), _ranges_of_table(ranges, one.id))
+            _Table(one, statistics.summary(one.id).rows, sizes.get(one.id), _ranges_of_table(ranges, one))
             for one in stored
         ]
         tables.sort(key=_TABLE_ORDERS[query.choice("sort", _TABLE_ORDERS)])
@@ -150,7 +152,8 @@ class DataPages:
         title = "All ranges"
         back = Html()
         if table_id := query.number("table"):
-            ranges = list(_ranges_of_table(ranges, table_id)) if catalog.by_id(table_id) else []
+            chosen = catalog.by_id(table_id)
+            ranges = list(_ranges_of_table(ranges, chosen)) if isinstance(chosen, TableDesc) else []
             title = f"Ranges of {name_of(catalog, table_id)}"
             back = tag("p", tag("a", "Show the ranges of all tables", href="/ranges"), class_="controls")
         shown, pages = query.paginate(sorted(ranges, key=_RANGE_ORDERS[query.choice("sort", _RANGE_ORDERS)]))

@@ -31,7 +31,7 @@ The keys in the storage engine, by first byte (a "user key" is a key that transa
                                            keys never interleave, even if one key is a prefix of the other
     0f escaped user key 00 01              the newest version of a live row; `txndb.storage.versioned` presents it as
                                            MVCC data, and hides all keys from 0f on
-User keys, by first byte: 05 meta, 08 system, 10 tables (`index_prefix`); `KEY_MIN` <= user key < `KEY_MAX`.
+User keys, by first byte: 05 meta, 08 system, 10 tables (`txndb.encoding.locations`); `KEY_MIN` <= user key < `KEY_MAX`.
 
 In a hash-sharded index, the columns are preceded by an int element, the bucket number. `bucket_of` computes that number
 from the encoded columns, so equal values get the same bucket.
@@ -433,11 +433,6 @@ def prefix_end(prefix: bytes) -> bytes:
     if not stripped:
         return KEY_MAX
     return stripped[:-1] + bytes((stripped[-1] + 1,))
-
-
-def index_prefix(table_id: int, index_id: int) -> bytes:
-    """Return the prefix of all user keys of an index: `TABLES`, the table id and the index id."""
-    return TABLES + encode_int(table_id) + encode_int(index_id)
 
 
 TRANSIENT_INDEX_ID: Final = 16383

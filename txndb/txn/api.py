@@ -10,7 +10,7 @@ Errors: `RetryError` (40001) when the attempt lost, `UnavailableError`, `LockTim
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
@@ -421,3 +421,10 @@ class KV(Protocol):
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
         """A lock-free view: at `at` (AS OF SYSTEM TIME), else at a fresh timestamp with every earlier commit."""
+
+
+async def scan_each(view: ReadView, spans: Iterable[Span]) -> AsyncIterator[list[KeyValue]]:
+    """Scan whole spans, one after the other."""
+    for start, end in spans:
+        async for page in view.scan(start, end):
+            yield page

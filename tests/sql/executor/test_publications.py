@@ -8,7 +8,7 @@ from txndb.errors import FeatureNotSupportedError
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.writes.transient_rows import decode_transient, transient_span
+from txndb.sql.executor.writes.transient_rows import decode_transient
 from txndb.sql.replication.published import publishing, row_filter
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -33,7 +33,7 @@ async def database_after(*scripts):
 
 async def images_of(db):
     codec = TableCodec((await db.catalog()).table(DEFAULTDB_ID, "t"))
-    pages = db.kv.snapshot().scan(*transient_span(codec.table.id))
+    pages = db.kv.snapshot().scan(*codec.table.transient_location.spans[0])
     return codec, [decode_transient(value) async for page in pages for _, value in page]
 
 
@@ -111,7 +111,7 @@ def test_x11_deleted_rows_saved_for_replication_are_removed_once_the_gc_threshol
         mvcc.gc(db.kv.engine, batch, prefix, prefix_end(prefix), threshold, rows_max=100)
         db.kv.engine.write(batch)
         assert (await images_of(db))[1] == images[2:]
-        assert len(list(db.kv.engine.iterate(*data_span(*transient_span(codec.table.id))))) == 1
+        assert len(list(db.kv.engine.iterate(*data_span(*codec.table.transient_location.spans[0])))) == 1
         assert await rows(session, "SELECT k FROM t") == [(1,)]
 
     run_async(run())

@@ -43,7 +43,7 @@ async def _check_indexes(db: Database) -> int:
     catalog = await db.catalog()
     table = catalog.tables(100)[0]
     codec = TableCodec(table)
-    primary = await _entries(db, codec.primary.start, codec.primary.end)
+    primary = await _entries(db, *codec.primary.spans[0])
     stored = [codec.decode(v) for v in primary.values()]
     assert list(primary) == [codec.key_of(r) for r in stored]
     if codec.index_values:
@@ -55,7 +55,7 @@ async def _check_indexes(db: Database) -> int:
         assert await _entries(db, values.prefix, prefix_end(values.prefix)) == wanted
     for index in codec.secondary:
         wanted = dict(codec.entry(index, r) for r in stored if index.holds(r))
-        assert await _entries(db, index.start, index.end) == wanted
+        assert await _entries(db, *index.spans[0]) == wanted
     return len(stored)
 
 
@@ -314,11 +314,11 @@ def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_fu
         await session.execute(function.format("x"))
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 600) g")
         primary = TableCodec((await db.catalog()).tables(100)[0]).primary
-        rows = await _entries(db, primary.start, primary.end)
+        rows = await _entries(db, *primary.spans[0])
         await session.execute("CREATE UNIQUE INDEX ON t (f(b)) WHERE f(a) > 5")
         await session.execute("REINDEX TABLE t")
         assert (await db.catalog()).tables(100)[0].primary.id == primary.id
-        assert await _entries(db, primary.start, primary.end) == rows
+        assert await _entries(db, *primary.spans[0]) == rows
         await session.execute(function.format("x + 10000"))
         await session.execute("UPDATE t SET b = -b WHERE a % 3 = 0")
         await session.execute("DELETE FROM t WHERE a % 3 = 1")

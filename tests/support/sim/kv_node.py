@@ -15,7 +15,8 @@ import msgspec
 
 from tests.support.sim.toy_node import ToyResult
 from txndb.cluster.node import Node
-from txndb.encoding.keys import encode_int, encode_str, index_prefix, prefix_end
+from txndb.encoding.keys import encode_int, encode_str, prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import RetryError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
@@ -29,12 +30,12 @@ Row = list[Any]
 
 
 def row_key(table: str, k: int) -> bytes:
-    return index_prefix(TABLES[table], 1) + encode_int(k)
+    return IndexLocation(TABLES[table], 1).prefixes[0] + encode_int(k)
 
 
 def entry_key(table: str, value: Any) -> bytes:
     encoded = encode_str(value) if isinstance(value, str) else encode_int(value)
-    return index_prefix(TABLES[table], 2) + encoded
+    return IndexLocation(TABLES[table], 2).prefixes[0] + encoded
 
 
 class KvSession:
@@ -113,7 +114,7 @@ class KvSession:
 
 async def _rows(view: ReadView, table: str, low: int, high: int) -> list[Row]:
     start = row_key(table, low)
-    end = row_key(table, high) if high else prefix_end(index_prefix(TABLES[table], 1))
+    end = row_key(table, high) if high else prefix_end(IndexLocation(TABLES[table], 1).prefixes[0])
     return [_decode(value) async for batch in view.scan(start, end) for _, value in batch]
 
 

@@ -228,7 +228,8 @@ class NodeCopies:
         return [interest.copy for interest in self._interests.values() if interest.copy]
 
     def _watch_writes(self) -> None:
-        self._node.engine.dispatcher.set_watchers(self, self._copies(), self.after_write)
+        watchers = [watcher for copy in self._copies() for watcher in copy.watchers]
+        self._node.engine.dispatcher.set_watchers(self, watchers, self.after_write)
         self.after_write()
 
     # --- periodic work

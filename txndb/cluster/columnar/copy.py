@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
@@ -60,6 +61,23 @@ OP_BYTES: Final = 160
 Span = tuple[bytes, bytes]
 
 
+class SpanWatcher:
+    """Passes the storage engine's changes in one of the table's spans to its copy."""
+
+    def __init__(self, copy: Copy, span: Span, tag: bytes) -> None:
+        self._copy = copy
+        self.start, self.end = data_span(*span)
+        self.tag = tag
+        """What stands for `start` in the copy's keys. Tags sort like their spans."""
+
+    def record(self, op: Op) -> None:
+        kind, key, value = op
+        if kind == DELETE_RANGE:
+            self._copy.record((kind, max(key, self.start), min(value, self.end)))
+        elif self.start <= key < self.end:
+            self._copy.record(op)
+
+
 class Copy:
     """A table's row versions in DuckDB. Once built, it can answer queries at any timestamp from `lowest` on."""
 
@@ -68,7 +86,12 @@ class Copy:
     ) -> None:
         self.table = table
         self.lowest = lowest
-        self.start, self.end = data_span(*table.span)
+        spans = table.spans
+        tags = [bytes([number]) for number in range(len(spans))] if len(spans) > 1 else [b""]
+        self.watchers = [SpanWatcher(self, span, tag) for span, tag in zip(spans, tags, strict=True)]
+        self._ends = [watcher.end for watcher in self.watchers]
+        self.start = self.watchers[0].start
+        self.end = self._ends[-1]
         self.is_built = self.is_dropped = False
         self.clears = 0
         """The number of range deletions applied to the copy. If it changes during a query, the query may have missed
@@ -129,20 +152,28 @@ class Copy:
         for symbol, bound in ((">=", start), ("<", end)):
             if self.start < bound < self.end:
                 tests.append(f"key {symbol} $k{len(parameters)}")
-                parameters[f"k{len(parameters)}"] = bound[len(self.start) :]
+                parameters[f"k{len(parameters)}"] = self._own_key(bound)
         return f"({' AND '.join(tests)})"
+
+    def _watcher_at(self, engine_key: bytes) -> SpanWatcher:
+        """Return the first of the table's spans that ends above a key."""
+        return self.watchers[bisect_right(self._ends, engine_key)]
+
+    def _own_key(self, engine_key: bytes) -> bytes:
+        """Convert a key of the engine to a value of the column `key`. One between two spans begins the later span."""
+        span = self._watcher_at(engine_key)
+        return span.tag if engine_key < span.start else span.tag + engine_key[len(span.start) :]
 
     def record(self, op: Op) -> None:
         """Queue a change that the engine has made, unless the build has yet to read its key."""
         kind, key, value = op
         if kind == DELETE_RANGE:
-            key = max(key, self.start)
             value = min(value, self._built_to)
             if key >= value:
                 return
             op = kind, key, value
             self.clears += 1
-        elif not self.start <= key < self._built_to:
+        elif key >= self._built_to:
             return
         self._pending.append(op)
         self.pending_bytes += len(key) + len(value) + OP_BYTES
@@ -192,13 +223,14 @@ class Copy:
         born = []
         died = []
         rows = []
-        prefix_length = len(self.start)
+        span = self._watcher_at(self._built_to)
+        prefix_length = len(span.start)
         iterate = self._engine.iterate
         (row, newer_ts) = self._last_read
-        pairs = iterate(self._built_to, self.end)
+        pairs = iterate(max(self._built_to, span.start), span.end)
         skipped_count = 0
         size = 0
-        self._built_to = self.end
+        self._built_to = span.end
         while (pair := next(pairs, None)) is not None:
             key, stored = pair
             if key[:-8] != row:
@@ -207,10 +239,10 @@ class Copy:
                 skipped_count = 0
             elif newer_ts <= self.lowest:
                 if (skipped_count := skipped_count + 1) == WALK_MAX:
-                    pairs = iterate(row + b"\xff" * 9, self.end)
+                    pairs = iterate(row + b"\xff" * 9, span.end)
                 continue
             at = TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")
-            keys.append(row[prefix_length:])
+            keys.append(span.tag + row[prefix_length:])
             born.append(at)
             died.append(newer_ts if stored else at)
             rows.append(stored and decode_value(stored))
@@ -248,10 +280,8 @@ class Copy:
                     )
 
     def _keys_and_timestamps(self, keys: list[bytes]) -> tuple[list[bytes], list[int]]:
-        prefix = len(self.start)
-        return [key[prefix:-8] for key in keys], [
-            TIMESTAMP_MAX - int.from_bytes(key[-8:], "big") for key in keys
-        ]
+        timestamps = [TIMESTAMP_MAX - int.from_bytes(key[-8:], "big") for key in keys]
+        return [self._own_key(key[:-8]) for key in keys], timestamps
 
     async def _add(self, puts: list[Op]) -> None:
         """Insert row versions in one DuckDB transaction. If two have the same key and timestamp, only the one that

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 from importlib.util import find_spec
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -125,18 +126,20 @@ class ClusterCopies(ColumnarCopies):
         return self.copies.reports()
 
     async def open(self, demand: Demand) -> ColumnarRead:
-        if all(self.local.replicas(*table.span) for table in demand.tables):
+        if all(self.local.replicas(*span) for table in demand.tables for span in table.spans):
             return LocalRead(self, await self.local.prepare(Task(demand)))
         read = RemoteRead(self, demand, await in_parallel(map(self._pieces, demand.tables)))
         await read.prepare()
         return read
 
     async def _pieces(self, table: CopiedTable) -> list[Piece]:
-        """Divide a table's key span at range boundaries, and find the nodes that store each part.
+        return list(chain.from_iterable(await in_parallel(self._divide(*span) for span in table.spans)))
 
-        The parts cover the table exactly once, even if ranges split or merge meanwhile.
+    async def _divide(self, start: bytes, end: bytes) -> list[Piece]:
+        """Divide a key span at range boundaries, and find the nodes that store each part.
+
+        The parts cover the span exactly once, even if ranges split or merge meanwhile.
         """
-        (start, end) = table.span
         sender = self.node.sender
         pieces = []
         while start < end:

@@ -108,7 +108,8 @@ class LocalReads:
         current.check()
         try:
             async with asyncio.timeout(CATCH_UP_S):
-                await self._catch_up(task.spans or [table.span for table in demand.tables], demand.at)
+                spans = task.spans or [span for table in demand.tables for span in table.spans]
+                await self._catch_up(spans, demand.at)
         except TxndbError as error:
             raise ColumnarError(error.message) from error
         except TimeoutError:

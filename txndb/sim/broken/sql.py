@@ -27,7 +27,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import Lock, Txn
+from txndb.txn.api import Lock, Txn, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
 
 _dispatch = Session.dispatch
@@ -60,7 +60,7 @@ async def _each_row_unlocked(
     c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Awaitable[None]]
 ) -> None:
     """Break rule D7: CREATE INDEX reads the table at a snapshot, without locks, and can miss concurrent writes."""
-    async for batch in c.kv.snapshot().scan(codec.primary.start, codec.primary.end):
+    async for batch in scan_each(c.kv.snapshot(), codec.primary.spans):
         await fn([codec.decode(value) for _, value in batch])
 
 

@@ -26,6 +26,7 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
@@ -40,13 +41,11 @@ DONE: Final = "/done"
 STARTED: Final = "/started"
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
-Index = tuple[int, int]
-"""The ids of a table and of one of its indexes."""
-CATALOG_INDEX: Final = (0, 0)
+CATALOG_INDEX: Final = IndexLocation(0, 0)
 """This pseudo-index marks the pages that hold descriptors and counters."""
 
 decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
-_decode_file: Final = msgspec.msgpack.Decoder(list[tuple[Index, bytes]]).decode
+_decode_file: Final = msgspec.msgpack.Decoder(list[tuple[IndexLocation, bytes]]).decode
 
 
 class Location(Protocol):
@@ -79,7 +78,7 @@ class DataFile(msgspec.Struct, frozen=True, omit_defaults=True):
 
     size: int
     sha256: str
-    indexes: list[Index]
+    indexes: list[IndexLocation]
     run: int = 1
     """Which run of the backup job wrote the file. The number is part of the file's name, so that a stale run cannot
     overwrite a later run's files (rule J3).
@@ -114,9 +113,9 @@ class Manifest(msgspec.Struct, kw_only=True):
     target: BackupTarget
     since: int
     at: int
-    whole: list[Index] = []
+    whole: list[IndexLocation] = []
     """The indexes that are copied in full: their rows as of `since`, and all changes after that."""
-    continued: list[Index] = []
+    continued: list[IndexLocation] = []
     """The indexes that the base backup already has, so that only their changes after `since` are copied."""
     files: list[DataFile] = []
     encryption: Derivation | None = None
@@ -175,7 +174,9 @@ def _damaged(name: str) -> BadFileError:
     return BadFileError(SqlState.IO_ERROR, f'backup file "{name}" is damaged: its checksum does not match')
 
 
-def _unpack(name: str, data: bytes, checksum: str, key: BackupKey | None) -> list[tuple[Index, bytes]]:
+def _unpack(
+    name: str, data: bytes, checksum: str, key: BackupKey | None
+) -> list[tuple[IndexLocation, bytes]]:
     if _checksum(data) != checksum:
         raise _damaged(name)
     return _decode_file(zlib.decompress(key.decrypt(name, data) if key else data))
@@ -272,7 +273,9 @@ class Archive:
             found.append(await self.manifest(found[-1].base))
         return found[::-1]
 
-    async def pages(self, backup: Manifest, indexes: Collection[Index]) -> AsyncIterator[tuple[Index, bytes]]:
+    async def pages(
+        self, backup: Manifest, indexes: Collection[IndexLocation]
+    ) -> AsyncIterator[tuple[IndexLocation, bytes]]:
         """Yield the pages of the given indexes in order."""
         for number, file in enumerate(backup.files):
             if any(index in indexes for index in file.indexes):
@@ -280,7 +283,7 @@ class Archive:
                     if pair[0] in indexes:
                         yield pair
 
-    async def file_pages(self, backup: Manifest, number: int) -> list[tuple[Index, bytes]]:
+    async def file_pages(self, backup: Manifest, number: int) -> list[tuple[IndexLocation, bytes]]:
         """Read one data file."""
         file = backup.files[number]
         key = await self.key_for(backup.name, backup.encryption)
@@ -317,10 +320,10 @@ class BackupWriter:
         self._backup = backup
         self._run = run
         self._random_bytes = random_bytes
-        self._pages: list[tuple[Index, bytes]] = []
+        self._pages: list[tuple[IndexLocation, bytes]] = []
         self.pending_bytes = 0
 
-    def add(self, index: Index, page: bytes) -> None:
+    def add(self, index: IndexLocation, page: bytes) -> None:
         self._pages.append((index, page))
         self.pending_bytes += len(page)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
@@ -22,7 +22,6 @@ from txndb.sql.backup.archive import (
     BackupTarget,
     BackupWriter,
     DataFile,
-    Index,
     Manifest,
     decode_page,
 )
@@ -72,7 +71,7 @@ class Position(msgspec.Struct, frozen=True):
     the next key if there is none.
     """
 
-    index: Index = CATALOG_INDEX
+    index: IndexLocation = CATALOG_INDEX
     key: bytes = b""
     first_at: int = TIMESTAMP_MAX
 
@@ -107,7 +106,9 @@ class BackupCopy:
         self._save = save
         self._checkpoint_number = self._first_file = 0
 
-    async def run(self, known: Collection[Index], ranges: Ranges, saved: list[BackupCheckpoint]) -> None:
+    async def run(
+        self, known: Collection[IndexLocation], ranges: Ranges, saved: list[BackupCheckpoint]
+    ) -> None:
         """Copy the data that the saved checkpoints do not cover. `known` lists the indexes in the base backup."""
         backup = self._backup
         progress = self._archive.progress
@@ -119,10 +120,9 @@ class BackupCopy:
         backup.whole = [index for index in indexes if index not in known]
         parts = []
         for index in indexes:
-            start = index_prefix(*index)
-            end = prefix_end(start)
-            cuts = [start, *(one[2] for one in (await ranges(start, end))[:-1]), end]
-            parts += [(index, *span) for span in pairwise(cuts)]
+            for start, end in index.spans:
+                cuts = [start, *(one[2] for one in (await ranges(start, end))[:-1]), end]
+                parts += [(index, *span) for span in pairwise(cuts)]
         progress.parts_total = len(parts)
         for index, start, end in parts:
             if (index, start) > (position.index, position.key):
@@ -171,7 +171,7 @@ class BackupCopy:
             self._checkpoint_number = self._checkpoint_number + 1
             self._first_file = len(self._backup.files)
 
-    async def _copy_catalog(self, *, is_copied_before: bool) -> list[Index]:
+    async def _copy_catalog(self, *, is_copied_before: bool) -> list[IndexLocation]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
         tables: list[TableDesc] = []
@@ -198,4 +198,4 @@ class BackupCopy:
                 if self._writer.pending_bytes >= self._file_bytes:
                     await self._writer.end_file()
         copied = copied_tables(target, tables)
-        return sorted({index for table in tables if table.id in copied for index in table.index_ids})
+        return sorted({index for table in tables if table.id in copied for index in table.locations})

@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Index, Manifest, decode_page
+from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
 from txndb.sql.catalog.key_versions import needs_key_check, with_local_keys_rejected
@@ -60,10 +60,10 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True):
     """The checksum of the last file restored, which shows on resuming whether the backup has been replaced."""
 
 
-def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[Index, Index]:
+def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:
     """Map the indexes of the selected tables to their new ids."""
     tables = [one for one in selection.made.values() if isinstance(one, TableDesc)]
-    return {old: (ids[old[0]], ids.get(old[1], old[1])) for table in tables for old in table.index_ids}
+    return {old: renumbered(old, lambda i: ids.get(i, i)) for table in tables for old in table.locations}
 
 
 async def assign_ids(
@@ -123,7 +123,7 @@ class Restore:
             await take_block(c.kv, ROWID_KEY, behind, 1)
         return min_rowid
 
-    def _layers(self, indexes: Collection[Index]) -> list[tuple[Manifest, set[Index]]]:
+    def _layers(self, indexes: Collection[IndexLocation]) -> list[tuple[Manifest, set[IndexLocation]]]:
         """Return each backup of the chain, oldest first, with the indexes to read from it. An index is read from the
         last backup that has a full copy of it, and from all later ones.
         """
@@ -140,7 +140,7 @@ class Restore:
 
     async def copy(
         self,
-        moved: Mapping[Index, Index],
+        moved: Mapping[IndexLocation, IndexLocation],
         ingest: Callable[[list[Writes]], Awaitable[object]],
         first: RestoreCheckpoint = RestoreCheckpoint(),
         save: Callable[[RestoreCheckpoint], Awaitable[None]] | None = None,
@@ -173,11 +173,11 @@ class Restore:
             progress.parts_done += 1
 
 
-def _moved_rows(then: _AsOf, page: bytes, old: Index, new: Index) -> Writes:
-    cut = len(index_prefix(*old))
-    prefix = index_prefix(*new)
+def _moved_rows(then: _AsOf, page: bytes, old: IndexLocation, new: IndexLocation) -> Writes:
+    checkpoint_key = old.prefixes[0]
     # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
-    return [(prefix + key[cut:], value) for key, value in then.of(decode_page(page)) if len(key) > cut]
+    rows = then.of(decode_page(page))
+    return [(new.absolute(old.relative(key)), value) for key, value in rows if key != checkpoint_key]
 
 
 async def _check_collated_keys(c: DdlContext, table: TableDesc) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.encoding.keys import bucket_prefixes, index_prefix
+from txndb.encoding.keys import bucket_prefixes
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 
@@ -20,11 +20,9 @@ def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
         return []
     starts = []
     for index in sharded:
-        prefix = index_prefix(table.id, index.id)
-        starts += [
-            prefix,
-            *bucket_prefixes(prefix, index.buckets)[1:],
-        ]  # the first range has the index's start
+        for prefix in table.location_of(index).prefixes:
+            # The first bucket's range begins where the index does.
+            starts += [prefix, *bucket_prefixes(prefix, index.buckets)[1:]]
     return starts
 
 

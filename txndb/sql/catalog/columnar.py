@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
@@ -73,9 +73,8 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
         return f"<{self.name}>"
 
     @property
-    def span(self) -> tuple[bytes, bytes]:
-        start = index_prefix(self.table_id, self.index_id)
-        return start, prefix_end(start)
+    def spans(self) -> tuple[tuple[bytes, bytes], ...]:
+        return IndexLocation(self.table_id, self.index_id).spans
 
 
 def copied_table(table: TableDesc, rows: float) -> CopiedTable:

@@ -31,6 +31,8 @@ from typing import Any, ClassVar, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from txndb.encoding.keys import TRANSIENT_INDEX_ID, prefix_end, table_prefix
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
@@ -503,10 +505,29 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     def all_indexes(self) -> tuple[IndexDesc, ...]:
         return self.primary, *self.indexes
 
+    def location_of(self, index: IndexDesc) -> IndexLocation:
+        """Return where the entries of one of the table's indexes are stored."""
+        return IndexLocation(self.id, index.id)
+
     @property
-    def index_ids(self) -> list[tuple[int, int]]:
-        """Return (table id, index id) for each index that stores the table's data."""
-        return [(self.id, index.id) for index in self.all_indexes]
+    def row_location(self) -> IndexLocation:
+        return self.location_of(self.primary)
+
+    @property
+    def transient_location(self) -> IndexLocation:
+        """Where the images of rows are stored that a transaction inserted and deleted again (rule X11)."""
+        return replace(self.row_location, index_id=TRANSIENT_INDEX_ID)
+
+    @property
+    def locations(self) -> list[IndexLocation]:
+        """The location of each index that stores the table's data."""
+        return [self.location_of(index) for index in self.all_indexes]
+
+    @property
+    def key_spans(self) -> list[tuple[bytes, bytes]]:
+        """Disjoint spans that contain all keys of the table's indexes, and no key of another table."""
+        own = table_prefix(self.id)
+        return [(own, prefix_end(own))]
 
     @property
     def named_indexes(self) -> tuple[IndexDesc, ...]:

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.sql.catalog.descriptors import (
     ColumnDesc,
     Descriptor,
@@ -40,9 +41,12 @@ class Rewrite(msgspec.Struct, frozen=True, array_like=True, tag=2):
     encoded_types: tuple[bytes, ...] = ()
 
     @classmethod
-    def of(cls, catalog: Catalog, layout: TableDesc, new_index_id: int) -> Rewrite:
+    def of(cls, catalog: Catalog, layout: TableDesc, new: IndexLocation) -> Rewrite:
         types = {found.id: found for found in _types_of(catalog, layout.columns)}
-        return cls(new_index_id, encode_descriptor(layout), tuple(map(encode_descriptor, types.values())))
+        return cls(new.index_id, encode_descriptor(layout), tuple(map(encode_descriptor, types.values())))
+
+    def new_location(self, table_id: int) -> IndexLocation:
+        return IndexLocation(table_id, self.new_index_id)
 
     @property
     def types(self) -> list[Descriptor]:
@@ -72,10 +76,10 @@ _decoder: msgspec.msgpack.Decoder[Truncation | Rewrite] = msgspec.msgpack.Decode
 
 def record_replacement(txn: Txn, old: TableDesc, reason: Truncation | Rewrite) -> None:
     """Add the reason to the garbage row of a primary index that the transaction has discarded."""
-    txn.put(garbage_key(old.id, old.primary.id), _DISCARDED + msgspec.msgpack.encode(reason))
+    txn.put(garbage_key(old.row_location), _DISCARDED + msgspec.msgpack.encode(reason))
 
 
-async def read_replacement(view: ReadView, table_id: int, index_id: int) -> Truncation | Rewrite | None:
+async def read_replacement(view: ReadView, index: IndexLocation) -> Truncation | Rewrite | None:
     """Return why a primary index was replaced, if that is recorded. `view` must read at the commit's timestamp."""
-    (row,) = await view.get([garbage_key(table_id, index_id)])
+    (row,) = await view.get([garbage_key(index)])
     return None if row is None or row == _DISCARDED else _decoder.decode(row[1:])

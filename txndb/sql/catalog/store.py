@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, SEQUENCES
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import (
@@ -87,19 +88,19 @@ def sequence_key(sequence_id: int) -> bytes:
     return _SEQUENCE + sequence_id.to_bytes(8, "big")
 
 
-def garbage_key(table_id: int, index_id: int) -> bytes:
+def garbage_key(index: IndexLocation) -> bytes:
     """Return the key that marks an index's data as garbage, which no descriptor references any more."""
-    return _GARBAGE + table_id.to_bytes(8, "big") + index_id.to_bytes(8, "big")
+    return _GARBAGE + index.table_id.to_bytes(8, "big") + index.index_id.to_bytes(8, "big")
 
 
 def garbage_span() -> tuple[bytes, bytes]:
     return _GARBAGE, _GARBAGE + b"\xff"
 
 
-def parse_garbage_key(key: bytes) -> tuple[int, int]:
-    """Return the table id and index id in a garbage key."""
+def parse_garbage_key(key: bytes) -> IndexLocation:
+    """Return the index that a garbage key names."""
     rest = key[len(_GARBAGE) :]
-    return int.from_bytes(rest[:8], "big"), int.from_bytes(rest[8:16], "big")
+    return IndexLocation(int.from_bytes(rest[:8], "big"), int.from_bytes(rest[8:16], "big"))
 
 
 def encode_counter(value: int) -> bytes:

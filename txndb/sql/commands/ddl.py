@@ -18,7 +18,7 @@ from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.indexes import tables_to_reindex
-from txndb.sql.ddl.spans import span_of, split_keys
+from txndb.sql.ddl.spans import find_index, split_keys
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
@@ -137,7 +137,6 @@ async def _ddl_in(
         session.services.disk_reserve.check(c, node, block.catalog, outcome.catalog)
         _count_definitions(session, block, outcome.catalog)
         block.set_catalog(outcome.catalog)
-        block.garbage += outcome.garbage
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
         await run_after_checks(fired)
@@ -175,10 +174,15 @@ async def alter(
         catalog = await used.tracking_catalog()
         x = session.context.exec_context(used, catalog, p)
         keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
-        table, start, end = span_of(catalog, session.context.info, node.table, node.kind)
+        table, index = find_index(catalog, session.context.info, node.table, node.kind)
     admin = session.services.admin
     if splits(node)[0].undo:
-        keys = keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
+        keys = keys or [
+            one.start
+            for start, end in table.location_of(index).spans
+            for one in await admin.ranges(start, end)
+            if one.start >= start
+        ]
         await admin.control.unsplit(sorted(set(keys).difference(bucket_starts(catalog, table))))
     else:
         for key in keys:

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 
-from txndb.encoding.keys import index_prefix, table_prefix
+from txndb.encoding.keys import encode_int, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -34,9 +34,10 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import Txn
+from txndb.txn.api import Txn, scan_each
 
-_USERS, _MAINTAINER = 0, 1
+_USERS = encode_int(0)
+_MAINTAINER = encode_int(1)
 """The index ids of the two marker keys that the weaker lock modes lock. No real index has these ids."""
 
 
@@ -90,14 +91,15 @@ def _permitted_tables(
 
 
 async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:
+    prefix = table_prefix(table.id)
     if mode in ("ROW SHARE", "ROW EXCLUSIVE"):
-        await txn.get([index_prefix(table.id, _USERS)])
+        await txn.get([prefix + _USERS])
     elif mode == "SHARE UPDATE EXCLUSIVE":
-        await txn.lock([index_prefix(table.id, _MAINTAINER)])
+        await txn.lock([prefix + _MAINTAINER])
     elif mode == "SHARE":
-        await txn.get([index_prefix(table.id, _MAINTAINER)])
-        rows = table.primary.id
-        async for _ in txn.scan(index_prefix(table.id, rows), index_prefix(table.id, rows + 1)):
+        await txn.get([prefix + _MAINTAINER])
+        async for _ in scan_each(txn, table.row_location.spans):
             pass  # The scan itself takes the shared lock.
     else:
-        await txn.lock_span(table_prefix(table.id), table_prefix(table.id + 1))
+        for start, end in table.key_spans:
+            await txn.lock_span(start, end)

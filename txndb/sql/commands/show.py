@@ -10,7 +10,7 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.ddl.lookup import find_table
-from txndb.sql.ddl.spans import key_text, span_of
+from txndb.sql.ddl.spans import find_index, key_text
 from txndb.sql.parse import ast
 from txndb.sql.session.api import INT8_OID, TEXT_OID, ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block, reading
@@ -37,9 +37,13 @@ async def show_ranges(
 ) -> Result:
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
-    _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
+    table, index = find_index(catalog, session.context.info, node.name, node.kind)
+    admin = session.services.admin
+    ranges = {
+        one.range_id: one for span in table.location_of(index).spans for one in await admin.ranges(*span)
+    }
     rows: list[tuple[Datum, ...]] = []
-    for one in await session.services.admin.ranges(start, end):
+    for one in ranges.values():
         keys = key_text(catalog, one.start), key_text(catalog, one.end)
         marks = (_array_text(one.dead), _array_text(one.learning), one.missing)
         row = (one.range_id, *keys, one.leaseholder, _array_text(one.replicas))

@@ -20,7 +20,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix, index_span_of, prefix_end
+from txndb.encoding.keys import index_span_of
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import RetryError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
@@ -82,21 +83,20 @@ class IndexWriter:
     sorted in scratch files, and written at the end.
     """
 
-    def __init__(self, kv: KV, txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
+    def __init__(self, kv: KV, txn: Txn, indexes: Sequence[IndexLocation]) -> None:
         self.kv = kv
         self.txn = txn
         self._indexes = indexes
-        """The (table id, index id) of each index."""
         self.pending: list[Write] = []
         self.pending_bytes = 0
         self.bytes_max = min(CHUNK_BYTES, kv.limits.transaction_bytes // 4)
-        self._marks = [(garbage_key(*index), b"\x01") for index in indexes]
+        self._marks = [(garbage_key(index), b"\x01") for index in indexes]
         self.side = False
         self.owned = False
         """Whether the transaction owns the index spans exclusively, and so can ingest entries directly."""
         self._writing: asyncio.Task[None] | None = None
         self._highest_keys: dict[Span, bytes] = {}
-        """The highest key that was sent for each index."""
+        """The highest key that was sent for each span of an index."""
         self._out_of_order = WriteBuffer(UNLIMITED, txn.memory, txn.attempt_id)
 
     def __del__(self) -> None:
@@ -131,9 +131,8 @@ class IndexWriter:
             # Lock the garbage rows until the DDL ends, or the collector would delete the new entries.
             await self.txn.lock([key for key, _ in self._marks])
             self.owned = True
-            for index in self._indexes:
-                start = index_prefix(*index)
-                self.owned = self.owned and await self.txn.prepare_ingest(start, prefix_end(start))
+            for span in chain.from_iterable(index.spans for index in self._indexes):
+                self.owned = self.owned and await self.txn.prepare_ingest(*span)
         pending = self.pending
         self.pending = []
         self.pending_bytes = 0
@@ -268,20 +267,19 @@ async def each_row(
 ) -> None:
     """Scan the whole table, and call `await fn(rows)` for each batch of rows.
 
-    The scan sees the transaction's own writes, and keeps the table's key span locked, so that no row can be inserted
+    The scan sees the transaction's own writes, and keeps the table's key spans locked, so that no row can be inserted
     without its index entry (rule D7). If `view` is given, the scan reads through it instead of the transaction.
     """
-    start = codec.primary.start
-    end = codec.primary.end
     view = view or c.txn
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
-    if pages is None or not view.can_push_down(start, end):
-        async for batch in view.scan(start, end):
-            await fn([codec.decode(value) for _, value in batch])
-        return
-    async for batch in view.scan(start, end, program=pages((), None)):
-        for _, page in batch:
-            await fn(codec.decode_page(page))
+    for start, end in codec.primary.spans:
+        if pages is None or not view.can_push_down(start, end):
+            async for batch in view.scan(start, end):
+                await fn([codec.decode(value) for _, value in batch])
+        else:
+            async for batch in view.scan(start, end, program=pages((), None)):
+                for _, page in batch:
+                    await fn(codec.decode_page(page))
 
 
 class NewEntries:
@@ -343,7 +341,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
             await writer.write(entries.of(await complete(rows[at : at + PAGE_ROWS])))
             await asyncio.sleep(0)
 
-    async with IndexWriter(c.kv, c.txn, [(table.id, index.id)]) as writer:
+    async with IndexWriter(c.kv, c.txn, [table.location_of(index)]) as writer:
         await each_row(c, codec, fill)
 
 
@@ -371,7 +369,7 @@ async def rewrite_table(
             await writer.write(entries.of(page))
             await asyncio.sleep(0)
 
-    async with IndexWriter(c.kv, c.txn, new.index_ids) as writer:
+    async with IndexWriter(c.kv, c.txn, new.locations) as writer:
         await each_row(c, source, fill)
         c.discard(old, *old.all_indexes)
         if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
@@ -386,7 +384,7 @@ async def _hide_rewrite_from_slots(
         await writer.flush()
     written = c.catalog.by_id(old.id)  # `old` may have earlier changes of the same ALTER TABLE.
     layout = written if isinstance(written, TableDesc) and written.primary.id == old.primary.id else old
-    record_replacement(c.txn, old, Rewrite.of(c.catalog, layout, new.primary.id))
+    record_replacement(c.txn, old, Rewrite.of(c.catalog, layout, new.row_location))
 
 
 def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:

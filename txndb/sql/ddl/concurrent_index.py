@@ -9,8 +9,8 @@ Invariants:
 
 1. Each step locks the rows whose entries it writes, so it never writes an entry for an outdated version of a row.
 
-2. Each step's transaction also stores a checkpoint, the key of the next row, under the index's key prefix. Any session
-   can resume the backfill from there.
+2. Each step's transaction also stores a checkpoint, the key of the next row, under the index's first prefix. Any
+   session can resume the backfill from there.
 
 3. A unique index is complete when a snapshot finds as many entries as rows. Visiting all rows is not enough: if two
    rows have the same key and only one has its entry yet, deleting the other row deletes that entry.
@@ -21,7 +21,6 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.ddl.backfill import NewEntries, duplicate_key
 from txndb.sql.ddl.context import DdlContext
@@ -29,7 +28,7 @@ from txndb.sql.ddl.index_columns import bind_index_columns, computing
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writes.writer import size_check
-from txndb.txn.api import Lock, ReadView
+from txndb.txn.api import KeyValue, Lock, ReadView, Txn, scan_each
 
 
 class BackfillCheckpoint(msgspec.Struct, frozen=True, array_like=True):
@@ -46,7 +45,7 @@ class IndexBackfill:
         self.table = table
         self._index = index
         self._codec = TableCodec(replace(table, indexes=(index,)))
-        self._place_key = index_prefix(table.id, index.id)
+        self._place_key = table.location_of(index).prefixes[0]
         self._values = bind_index_columns(c, table, [index])
         self._rewrites_rows = not all(table.column_at(position).virtual for position in self._values)
         """Whether the backfill must also write the values of the index's expressions into the table's rows. Indexes
@@ -59,11 +58,10 @@ class IndexBackfill:
         txn = c.txn
         (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
         place = msgspec.msgpack.decode(stored, type=BackfillCheckpoint) if stored else BackfillCheckpoint(b"")
-        if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
-            place = BackfillCheckpoint(primary.start)
-        lock = Lock.EXCLUSIVE if self._rewrites_rows else Lock.SHARED
-        pairs = await anext(txn.scan(place.key, primary.end, lock=lock, limit=rows_max), None)
-        if pairs is None:
+        if not place.key.startswith(primary.location.prefixes):  # first step, or the table was rewritten
+            place = BackfillCheckpoint(b"")
+        pairs = await self._next_rows(txn, place.key, rows_max)
+        if not pairs:
             return place.rows, True
         rows = await computing(c, self.table, self._values)([self._codec.decode(value) for _, value in pairs])
         if self._rewrites_rows:
@@ -72,6 +70,16 @@ class IndexBackfill:
         place = BackfillCheckpoint(pairs[-1][0] + b"\0", place.rows + len(rows))
         txn.put(self._place_key, msgspec.msgpack.encode(place))
         return place.rows, False
+
+    async def _next_rows(self, txn: Txn, first_key: bytes, rows_max: int) -> list[KeyValue]:
+        """Lock and return some rows from `first_key` on, or none if there are no more."""
+        lock = Lock.EXCLUSIVE if self._rewrites_rows else Lock.SHARED
+        for start, end in self._codec.primary.spans:
+            if first_key < end:
+                pages = txn.scan(max(start, first_key), end, lock=lock, limit=rows_max)
+                if pairs := await anext(pages, None):
+                    return pairs
+        return []
 
     async def _write(self, c: DdlContext, rows: list[Row]) -> None:
         codec = self._codec
@@ -94,14 +102,15 @@ class IndexBackfill:
         lacking = 0
         # Each row of the index has its values, even if another row has deleted its entry.
         if codec.index_values:
-            async for pairs in view.scan(codec.index_values[0].prefix, index.start):
+            async for pairs in scan_each(view, codec.index_values[0].spans):
                 lacking += len(pairs)
         else:
-            async for pairs in view.scan(codec.primary.start, codec.primary.end):
+            async for pairs in scan_each(view, codec.primary.spans):
                 lacking += (
                     len(pairs) if index.where < 0 else sum(index.holds(codec.decode(v)) for _, v in pairs)
                 )
-        async for pairs in view.scan(max(self._place_key + b"\0", index.start), index.end):
+        entries = [(max(self._place_key + b"\0", start), end) for start, end in index.spans]
+        async for pairs in scan_each(view, entries):
             lacking -= len(pairs)
         return not lacking
 

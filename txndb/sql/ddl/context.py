@@ -75,7 +75,6 @@ class DdlContext:
     notices: list[DdlNotice] = field(default_factory=list)
     cascaded: list[str] = field(default_factory=list)
     """The objects that CASCADE dropped. One NOTICE reports them at the end."""
-    garbage: list[tuple[int, int]] = field(default_factory=list)
     unbuilt: list[tuple[int, int]] = field(default_factory=list)
     """The (table id, index id) of each index to backfill after the commit."""
 
@@ -213,8 +212,7 @@ class DdlContext:
     def discard(self, table: TableDesc, *indexes: IndexDesc) -> None:
         """Schedule the data of dropped or replaced indexes for garbage collection."""
         for index in indexes:
-            self.txn.put(garbage_key(table.id, index.id), b"\x01")
-            self.garbage.append((table.id, index.id))
+            self.txn.put(garbage_key(table.location_of(index)), b"\x01")
 
     def note(self, message: str, code: str = SqlState.SUCCESSFUL_COMPLETION, *, detail: str = "") -> None:
         self.notices.append(DdlNotice("NOTICE", code, message, detail))
@@ -241,5 +239,4 @@ class DdlOutcome(msgspec.Struct):
     tag: str
     catalog: Catalog | None
     notices: list[DdlNotice]
-    garbage: list[tuple[int, int]]
     unbuilt: list[tuple[int, int]]

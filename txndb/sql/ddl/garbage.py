@@ -3,8 +3,8 @@
 The DDL only writes a garbage row, a system row that names the dropped index. The collector then deletes a small index
 key by key. It *retires* a large one instead: it records in the garbage row a timestamp after the DDL's commit, and
 leaves the data for historical reads. Once a range's GC threshold may pass that timestamp, its leader removes the data
-with one range deletion (`txndb.cluster.housekeeping.garbage`). The garbage row is deleted when the index's key span is
-empty. Index ids are never reused.
+with one range deletion (`txndb.cluster.housekeeping.garbage`). The garbage row is deleted when the index's key spans
+are empty. Index ids are never reused.
 
 An index with few rows is retired too if its old versions take much space, so that a superuser can give them up
 (`txndb.cluster.housekeeping.purge`), or if a full disk refuses the deletions.
@@ -17,12 +17,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, LockTimeoutError, RetryError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.releases.versions import Since
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
-from txndb.txn.api import KV, Lock, Txn
+from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
 GARBAGE_CHUNK_KEYS = 2000
@@ -50,16 +50,12 @@ class RetiredSpan(NamedTuple):
 async def read_retired(kv: KV, before: Timestamp) -> list[RetiredSpan]:
     """Return the key spans of the dropped indexes that were marked for range deletion before the timestamp `before`."""
     return [
-        RetiredSpan(*_span_of(key), at)
+        RetiredSpan(start, end, at)
         async for page in kv.snapshot().scan(*garbage_span())
         for key, row in page
         if (at := _retired_at(row)) is not None and at < before
+        for start, end in parse_garbage_key(key).spans
     ]
-
-
-def _span_of(row_key: bytes) -> tuple[bytes, bytes]:
-    prefix = index_prefix(*parse_garbage_key(row_key))
-    return prefix, prefix_end(prefix)
 
 
 def _retired_at(row: bytes) -> Timestamp | None:
@@ -69,14 +65,14 @@ def _retired_at(row: bytes) -> Timestamp | None:
 async def collect_garbage(
     kv: KV,
     chunks_max: int = 0,
-    on_emptied: Callable[[int, int], Awaitable[None]] | None = None,
-    takes_much_space: Callable[[bytes, bytes], Awaitable[bool]] | None = None,
+    on_emptied: Callable[[IndexLocation], Awaitable[None]] | None = None,
+    takes_much_space: Callable[[IndexLocation], Awaitable[bool]] | None = None,
 ) -> int:
     """Delete the data of dropped indexes, one chunk per transaction, and return the number of keys deleted.
 
     A large index is only marked for a later range deletion. `chunks_max` limits the work (0: no limit). `on_emptied` is
-    called with the table and index id of each index that was emptied or marked. `takes_much_space` tells whether
-    a key span has `RETIRED_BYTES_MIN`.
+    called with each index that was emptied or marked. `takes_much_space` tells whether an index has
+    `RETIRED_BYTES_MIN`.
     """
     deleted = chunks = 0
     start, end = garbage_span()
@@ -86,13 +82,13 @@ async def collect_garbage(
             return deleted
         start = key
         try:
-            is_large = takes_much_space is not None and await takes_much_space(*_span_of(key))
+            is_large = takes_much_space is not None and await takes_much_space(parse_garbage_key(key))
             count = await _collect_chunk(kv, key, is_large=is_large)
             deleted += count or 0
             if count is not None and count < GARBAGE_CHUNK_KEYS:
                 start = key + b"\0"
                 if on_emptied is not None:
-                    await on_emptied(*parse_garbage_key(key))
+                    await on_emptied(parse_garbage_key(key))
         except LockTimeoutError:  # a backfill holds the lock, and its transaction may stay open for long
             start = key + b"\0"
         chunks += 1
@@ -112,11 +108,21 @@ async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
             if at is None:
                 return key
             if at < snapshot.fix() - make_timestamp(kv.limits.versions_us):
-                if not any([page async for page in snapshot.scan(*_span_of(key), limit=1)]):
+                if not await _first_keys(snapshot, parse_garbage_key(key), b"", 1):
                     return key
         start = rows[-1][0] + b"\0"
         limit = 2 * limit
     return None
+
+
+async def _first_keys(view: ReadView, index: IndexLocation, lowest: bytes, count_max: int) -> list[bytes]:
+    """Return up to `count_max` keys of an index, from `lowest` on."""
+    keys: list[bytes] = []
+    for start, end in index.spans:
+        if lowest < end and len(keys) < count_max:
+            async for batch in view.scan(max(start, lowest), end, limit=count_max - len(keys)):
+                keys += [key for key, _ in batch]
+    return keys
 
 
 async def _collect_chunk(kv: KV, row_key: bytes, *, is_large: bool) -> int | None:
@@ -135,14 +141,14 @@ async def _collect_chunk(kv: KV, row_key: bytes, *, is_large: bool) -> int | Non
         (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # a running backfill holds this lock
         if row is None:
             return None
-        prefix, end = _span_of(row_key)
+        index = parse_garbage_key(row_key)
         keys: list[bytes] = []
         can_retire = kv.version_in_use >= Since.RANGE_DELETIONS
         retires = can_retire and is_large and _retired_at(row) is None
         if not retires:
-            start = row if row.startswith(prefix) else prefix
-            async for batch in txn.scan(start, end, limit=GARBAGE_CHUNK_KEYS):
-                keys += [key for key, _ in batch]
+            keys = await _first_keys(
+                txn, index, row if row.startswith(index.prefixes) else b"", GARBAGE_CHUNK_KEYS
+            )
         if not retires and len(keys) < GARBAGE_CHUNK_KEYS:
             txn.delete(row_key)
         elif can_retire:

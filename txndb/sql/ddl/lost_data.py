@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.indexes import rebuild_table
@@ -16,8 +15,8 @@ from txndb.sql.parse import ast
 
 def has_keys_in(table: TableDesc, start: bytes, end: bytes) -> bool:
     """Return whether the rows or an index of a table may have keys in [start, end). A partitioned table has none."""
-    prefixes = (index_prefix(*index) for index in table.index_ids)
-    return not table.strategy and any(prefix < end and start < prefix_end(prefix) for prefix in prefixes)
+    spans = (span for index in table.locations for span in index.spans)
+    return not table.strategy and any(low < end and start < high for low, high in spans)
 
 
 def mark_lost_data(c: DdlContext, spans: Sequence[tuple[bytes, bytes]]) -> list[str]:

@@ -11,9 +11,6 @@ from txndb.encoding.keys import (
     decode_element,
     decode_table_prefix,
     encode_int,
-    encode_key,
-    index_prefix,
-    prefix_end,
 )
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -22,7 +19,7 @@ from txndb.sql import types
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.catalog.descriptors import TableDesc, column_type
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import find_table, place_of
@@ -36,20 +33,17 @@ from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
 
 
-def span_of(
+def find_index(
     catalog: Catalog, info: SessionInfo, name: ast.Name, kind: ObjectKind
-) -> tuple[TableDesc, bytes, bytes]:
-    """Return the table and the key span of the named table or index."""
+) -> tuple[TableDesc, IndexDesc]:
+    """Return the named index with its table, or the named table with its primary index."""
     if kind == ObjectKind.INDEX:
         found = catalog.index(*place_of(catalog, info, name))
         if found is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'index "{name}" does not exist', position=name.pos)
-        table, index = found
-    else:
-        table = find_table(catalog, info, name)
-        index = table.primary
-    start = index_prefix(table.id, index.id)
-    return table, start, prefix_end(start)
+        return found
+    table = find_table(catalog, info, name)
+    return table, table.primary
 
 
 def split_keys(
@@ -60,15 +54,13 @@ def split_keys(
     Each row of values gives the leading columns of the index. A hash-sharded index gets one key per bucket for each
     row.
     """
-    table, start, _ = span_of(catalog, info, node.table, node.kind)
+    table, named = find_index(catalog, info, node.table, node.kind)
     codec = table_codec(catalog, table)
-    place = decode_table_prefix(start)
-    assert place is not None
-    if any(inverted.id == place[1] for inverted in codec.inverted):
+    if named.opclasses:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "an inverted index cannot be split at values", position=node.pos
         )
-    index = codec.index_codec(place[1])
+    index = codec.index_codec(named.id)
     keys: list[bytes] = []
     for action in node.actions:
         assert isinstance(action, ast.SplitAt)
@@ -86,9 +78,7 @@ def split_keys(
                 for e, p in zip(row, index.columns, strict=False)
             ]
             values = row_tuple(Codegen({}, len(x.params)), bound)((), x.params, x.env)
-            elements = encode_key(
-                index.kinds[: len(row)], index.normalize(values), index.descending[: len(row)]
-            )
+            elements = index.leading_encoder(len(row))(values)
             keys += [prefix + elements for prefix in index.prefixes]
     return keys
 

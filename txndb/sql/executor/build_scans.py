@@ -158,7 +158,7 @@ class ScanBuilder:
             return VectorIndexScan(
                 values,
                 index,
-                table.primary.prefix,
+                table.primary.location,
                 program,
                 fetcher,
                 vectors,

@@ -52,10 +52,11 @@ class Exclusion:
         values = [row[position] for position in self._index.columns]
         if None in values or not self._index.holds(row):
             return None
-        return self._prefix(self._index.normalize(values[: self._depth]))
+        return self._prefix(values[: self._depth])
 
     async def _entries(self, prefix: bytes, txn: Txn) -> list[tuple[bytes, Row]]:
-        pages = txn.scan(max(prefix, self._index.start), prefix_end(prefix), lock=Lock.SHARED)
+        start = prefix if self._depth else prefix + self._index.floor
+        pages = txn.scan(start, prefix_end(prefix), lock=Lock.SHARED)
         count = len(self._tests)
         found = [(key, self._index.decode(value)[:count]) async for page in pages for key, value in page]
         return [pair for pair in found if None not in pair[1]]

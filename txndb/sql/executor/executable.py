@@ -76,7 +76,7 @@ class Executable:
     """The catalog entries that planning read, set by the planner. The cached plan is valid while they are unchanged."""
     operator: Operator | ModifyTable = _Draft()
     changes: Sequence[tuple[int, ModifyTable]] = ()
-    published_prefix = b""
+    published_prefixes: tuple[bytes, ...] = ()
     """If the statement writes to a published table, the key prefix of that table's rows."""
     shares_rows = False
     handles_large_values = False
@@ -136,7 +136,7 @@ class Executable:
         else:
             self.operator = ModifyTable(builder, plan.root, plan.calls)
             if self.operator.target.writer.published is not None:
-                self.published_prefix = self.operator.target.codec.primary.prefix
+                self.published_prefixes = self.operator.target.codec.primary.location.prefixes
         self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
         self.shares_rows = builder.shares_rows
         is_large = steps_taken() - steps_before > FUNCTION_NODES

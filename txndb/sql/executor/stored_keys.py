@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import product
 from typing import Final
 
 from txndb.primitives.datum import Datum
@@ -22,25 +23,22 @@ class StoredKeys:
 
     async def sample_matches(self, view: ReadView) -> bool:
         """Check the entries at both ends of the index, because one end may have only NULLs."""
-        for reverse in (False, True):
-            page = await self._read_page(view, self._index.start, reverse=reverse)
+        for span, reverse in product(self._index.spans, (False, True)):
+            page = await _read_page(view, *span, reverse=reverse)
             if not all(self._matches(key, value) for key, value in page):
                 return False
         return True
 
     async def all_match(self, kv: KV) -> bool:
         """Check every entry. Each page has its own snapshot, so that the size of the index does not matter."""
-        start = self._index.start
-        while page := await self._read_page(kv.snapshot(), start, reverse=False):
-            if not all(self._matches(key, value) for key, value in page):
-                return False
-            start = page[-1][0] + b"\x00"
-            await asyncio.sleep(0)
+        for first, end in self._index.spans:
+            start = first
+            while page := await _read_page(kv.snapshot(), start, end, reverse=False):
+                if not all(self._matches(key, value) for key, value in page):
+                    return False
+                start = page[-1][0] + b"\x00"
+                await asyncio.sleep(0)
         return True
-
-    async def _read_page(self, view: ReadView, start: bytes, *, reverse: bool) -> list[tuple[bytes, bytes]]:
-        batches = view.scan(start, self._index.end, reverse=reverse, limit=PAGE_ENTRIES)
-        return [entry async for batch in batches for entry in batch]
 
     def _matches(self, key: bytes, value: bytes) -> bool:
         index = self._index
@@ -50,3 +48,8 @@ class StoredKeys:
         for position, cell in zip(index.stored, index.decode(value), strict=True):
             row[position] = cell
         return (index.unique and key == index.unique_key(row)) or key == index.full_key(row)
+
+
+async def _read_page(view: ReadView, start: bytes, end: bytes, *, reverse: bool) -> list[tuple[bytes, bytes]]:
+    batches = view.scan(start, end, reverse=reverse, limit=PAGE_ENTRIES)
+    return [entry async for batch in batches for entry in batch]

@@ -19,10 +19,10 @@ from txndb.encoding.keys import (
     Form,
     Sharding,
     bucket_prefixes,
-    index_prefix,
+    decode_element,
+    decode_table_prefix,
     key_encoder,
     keys_encoder,
-    prefix_end,
 )
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.errors import sql_error
@@ -77,11 +77,13 @@ class IndexCodec:
         self.keyed = index.inputs
         """The positions of the columns that determine a row's index key."""
         self.descending = index.descending
-        self.prefix = index_prefix(table.id, index.id)
-        self.start = self.prefix + ENTRIES if virtual_inputs(table, index) else self.prefix
-        self.end = prefix_end(self.prefix)
-        self.sharding = sharding = Sharding(index.buckets, len(index.columns)) if index.buckets else None
-        self.prefixes = bucket_prefixes(self.prefix, index.buckets) or [self.prefix]
+        self.location = location = table.location_of(index)
+        self.floor = ENTRIES if virtual_inputs(table, index) else b""
+        """What follows a prefix of the location in the lowest possible entry. Expression values lie below it."""
+        self.spans = [(start + self.floor, end) for start, end in location.spans]
+        """The key spans of all entries, in key order."""
+        self.sharding = Sharding(index.buckets, len(index.columns)) if index.buckets else None
+        self.prefixes = bucket_prefixes(location.prefixes[0], index.buckets) or list(location.prefixes)
         """The key prefixes that precede the indexed columns: one for each hash bucket, or only the index prefix."""
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
@@ -97,23 +99,21 @@ class IndexCodec:
         full_kinds = [key_kinds[p] for p in full]
         full_pads = [p in pads for p in full]
         taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
-        self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken, sharding=sharding)
+        self._placement: dict[str, Any] = {"prefix": location.prefixes[0], "sharding": self.sharding}
+        self.full_key = key_encoder(full_kinds, directions, **taken, **self._placement)
         """Encodes a row's indexed columns and primary key columns."""
-        self.full_keys = keys_encoder(full_kinds, directions, self.prefix, **taken, sharding=sharding)
+        self.full_keys = keys_encoder(full_kinds, directions, **taken, **self._placement)
         taken = {"positions": index.columns, "padded": self.pads, "forms": self.forms}
-        self.unique_key = key_encoder(self.kinds, self.descending, self.prefix, **taken, sharding=sharding)
+        self.unique_key = key_encoder(self.kinds, self.descending, **taken, **self._placement)
         """Encodes a row's indexed columns."""
-        self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken, sharding=sharding)
+        self.unique_keys = self.keys_encoder(index.columns)
         """Like `unique_key`, for many rows."""
         self.referenced_columns = table.referenced_columns(index)
         """The columns that a foreign key to this index refers to."""
         self.referenced_keys = self.unique_keys
         """Like `unique_keys`, but it reads `referenced_columns`, so the rows need no values in hidden columns."""
         if self.referenced_columns != index.columns:
-            taken["positions"] = self.referenced_columns
-            self.referenced_keys = keys_encoder(
-                self.kinds, self.descending, self.prefix, **taken, sharding=sharding
-            )
+            self.referenced_keys = self.keys_encoder(self.referenced_columns)
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
         """The positions of the columns that determine a row's index entry."""
@@ -135,14 +135,22 @@ class IndexCodec:
         )
 
     def encoder(self, count: int) -> Callable[[Sequence[Datum]], bytes]:
-        """Return an encoder of the first `count` key columns, which must be all of them if the index is
-        hash-sharded.
-        """
+        """Return an encoder of values for the first `count` key columns, which must determine the bucket."""
         if count not in self._encoders:
-            self._encoders[count] = key_encoder(
-                self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding
-            )
+            self._encoders[count] = self.leading_encoder(count, **self._placement)
         return self._encoders[count]
+
+    def leading_encoder(self, count: int, **placement: Any) -> Callable[[Sequence[Datum]], bytes]:
+        """Return an encoder of the first `count` key columns, by default without a prefix."""
+        leading: dict[str, Any] = {"padded": self.pads[:count], "forms": self.forms[:count]}
+        return key_encoder(self.kinds[:count], self.descending[:count], **leading, **placement)
+
+    def keys_encoder(
+        self, positions: Sequence[int], padded: Sequence[bool] = ()
+    ) -> Callable[[Sequence[Sequence[Datum]]], list[bytes]]:
+        """Return a function that encodes the key columns of rows, which have them at `positions`."""
+        taken: dict[str, Any] = {"positions": positions, "padded": padded or self.pads, "forms": self.forms}
+        return keys_encoder(self.kinds, self.descending, **taken, **self._placement)
 
     def prefixes_encoder(self, count: int) -> Callable[[Sequence[Datum]], list[bytes]]:
         """Return a function that encodes values of the first `count` key columns as key prefixes.
@@ -153,28 +161,20 @@ class IndexCodec:
         if not self.index.spans_buckets(count):
             whole = self.encoder(count)
             return lambda values: [whole(values)]
-        encode = key_encoder(self.kinds[:count], self.descending[:count])
+        encode = self.leading_encoder(count)
         return lambda values: [prefix + encode(values) for prefix in self.prefixes]
 
-    def normalize(self, values: Sequence[Datum]) -> Sequence[Datum]:
-        """Convert values to the form that keys store. For example, CHAR(n) loses its padding."""
-        if True in self.pads:
-            values = [_strip(v) if p else v for v, p in zip(values, self.pads, strict=False)]
-        if self.formed:
-            pairs = zip(values, self.forms, strict=False)
-            values = [v if v is None or form is None else form(v) for v, form in pairs]
-        return values
+    def columns_offset(self, key: bytes) -> int:
+        """Return where the indexed columns begin in a key of the index."""
+        ids = decode_table_prefix(key)
+        assert ids is not None
+        return ids[2] if self.sharding is None else decode_element(key, ids[2])[1]
 
     def normalize_at(self, at: int, value: Datum) -> Datum:
         """Convert a non-NULL value to the form that key column `at` stores."""
         value = _strip(value) if self.pads[at] else value
         form = self.forms[at]
         return value if form is None else form(value)
-
-    @property
-    def formed(self) -> bool:
-        """Whether any key column stores a normalized form instead of the value itself."""
-        return any(self.forms)
 
     def is_alone(self, row: Sequence[Datum]) -> bool:
         """Whether the index requires this row's key to be unique."""
@@ -255,11 +255,7 @@ class TableCodec:
             for index in table.indexes
             if not index.opclasses
         )
-        encode = self.primary.encoder(len(table.primary.columns))
-        normalize = self.primary.normalize if any(self.primary.pads) or self.primary.formed else None
-        self.primary_key_of_values = (
-            encode if normalize is None else (lambda values, e=encode, n=normalize: e(n(values)))
-        )
+        self.primary_key_of_values = self.primary.encoder(len(table.primary.columns))
         self.key_of = self.primary.unique_key
         self._primary_keys: dict[int, Callable[[Sequence[Row]], list[bytes]]] = {}
         self.inverted = tuple(
@@ -299,15 +295,7 @@ class TableCodec:
         if index.primary:
             return primary.unique_keys
         if index.id not in self._primary_keys:
-            taken: dict[str, Any] = {
-                "positions": index.pk_slots,
-                "padded": primary.pads,
-                "forms": primary.forms,
-                "sharding": primary.sharding,
-            }
-            self._primary_keys[index.id] = keys_encoder(
-                primary.kinds, primary.descending, primary.prefix, **taken
-            )
+            self._primary_keys[index.id] = primary.keys_encoder(index.pk_slots)
         return self._primary_keys[index.id]
 
     def index_codec(self, index_id: int) -> IndexCodec:

@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from txndb.encoding.keys import prefix_end
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp
@@ -216,9 +217,9 @@ async def prune_finished(kv: KV, now_us: int) -> None:
         await run(kv, delete)
 
 
-def mark_garbage(txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
+def mark_garbage(txn: Txn, indexes: Sequence[IndexLocation]) -> None:
     for index in indexes:
-        txn.put(garbage_key(*index), b"\x01")
+        txn.put(garbage_key(index), b"\x01")
 
 
 async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, error: JobError | None) -> None:
@@ -226,7 +227,7 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
     async for page in txn.scan(*state_span(record.id, GARBAGE_SLOT)):
         for key, row in page:
             if key == state_key(record.id, GARBAGE_SLOT) and status is not Status.SUCCEEDED:
-                mark_garbage(txn, msgspec.msgpack.decode(row, type=list[tuple[int, int]]))
+                mark_garbage(txn, msgspec.msgpack.decode(row, type=list[IndexLocation]))
             txn.delete(key)
     if record.type is JobType.BACKUP:
         txn.delete(job_protected_timestamp_key(record.id))

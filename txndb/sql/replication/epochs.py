@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.primitives.ids import Timestamp, physical_us
 from txndb.sql.catalog.descriptors import Descriptor, PublicationDesc, TableDesc
 from txndb.sql.catalog.publications import (
@@ -27,7 +26,6 @@ from txndb.sql.catalog.publications import (
 from txndb.sql.catalog.replacements import Rewrite, Truncation, read_replacement
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, load_catalog, read_version
-from txndb.sql.executor.writes.transient_rows import transient_span
 from txndb.sql.replication.feed import Window
 from txndb.sql.replication.plugin import Plugin
 from txndb.sql.replication.positions import end_of
@@ -40,14 +38,9 @@ EPOCHS_MAX = 256
 _decode_versions: Final = msgspec.msgpack.Decoder(list[Version]).decode
 
 
-def primary_span(table: TableDesc) -> Span:
-    prefix = index_prefix(table.id, table.primary.id)
-    return prefix, prefix_end(prefix)
-
-
 def spans_of(tables: Iterable[TableDesc]) -> list[Span]:
     """Return the spans in which the changes of tables are found."""
-    return [span for table in tables for span in (primary_span(table), transient_span(table.id))]
+    return [span for table in tables for span in (*table.row_location.spans, *table.transient_location.spans)]
 
 
 @dataclass(eq=False)
@@ -135,9 +128,9 @@ async def _trace_primary_index(
     if before is not None:
         epoch.altered[before.primary.id] = before
     layouts = []
-    index_id = None if before is None else before.primary.id
-    while index_id != after.primary.id:
-        reason = None if index_id is None else await read_replacement(snapshot, after.id, index_id)
+    rows = None if before is None else before.row_location
+    while rows is None or rows.index_id != after.primary.id:
+        reason = None if rows is None else await read_replacement(snapshot, rows)
         if not isinstance(reason, Rewrite):
             if reason is not None:
                 epoch.truncations[after.id] = reason
@@ -147,7 +140,7 @@ async def _trace_primary_index(
         layouts.append(_with_storage_of(reason.layout, after))
         if types := reason.types:
             epoch.layout_catalogs[layouts[-1].primary.id] = epoch.catalog.with_changes(types, ())
-        index_id = reason.new_index_id
+        rows = reason.new_location(after.id)
     assert before is not None
     layouts = [_identifying_old_rows(layout, before) for layout in (*layouts, after)]
     if layouts != [after] and after.id in epoch.tables:

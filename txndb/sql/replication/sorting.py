@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from txndb.encoding.keys import decode_table_prefix
+from txndb.encoding.keys import TRANSIENT_INDEX_ID, decode_table_prefix
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, physical_us
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.executor.writes.transient_rows import decode_transient, transient_span
-from txndb.sql.replication.epochs import Epoch, primary_span, spans_of
+from txndb.sql.executor.writes.transient_rows import decode_transient
+from txndb.sql.replication.epochs import Epoch, spans_of
 from txndb.sql.replication.feed import ChangeFeed, Window
 from txndb.sql.replication.positions import end_of
 from txndb.storage.changes import Change
-from txndb.txn.api import KV, Span
+from txndb.txn.api import KV, Span, scan_each
 from txndb.txn.buffer.write_buffer import WriteBuffer
 
 WINDOW_BYTES = 256 * 1024 * 1024
@@ -99,7 +99,7 @@ class SortedChanges:
             )
         for table in epoch.filled.values():
             group = _GROUP.pack(epoch.start, 0, Phase.INSERT, table.id)
-            async for page in kv.snapshot(epoch.start).scan(*primary_span(table)):
+            async for page in scan_each(kv.snapshot(epoch.start), table.row_location.spans):
                 self._buffer.put_all({group + key: _encode((None, row)) for key, row in page})
         self._limit_size(epoch.start, epoch.start)
 
@@ -124,7 +124,7 @@ class SortedChanges:
                 return None
             phase = Phase.INSERT if old is None else Phase.DELETE if new is None else Phase.UPDATE
             return _GROUP.pack(commit_ts, index_ids.index(index_id), phase, table_id) + key
-        if new is not None and key.startswith(transient_span(table_id)[0]):
+        if new is not None and index_id == TRANSIENT_INDEX_ID:
             _, index_id = _index_of(decode_transient(new).key)
             if index_id in index_ids:
                 return _GROUP.pack(commit_ts, index_ids.index(index_id), Phase.UPDATE, table_id) + b"\0" + key

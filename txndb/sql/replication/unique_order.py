@@ -217,7 +217,7 @@ class UniqueOrder:
         """Emit a transient row before the updates if none of them starts with its values, or else keep it."""
         row = decode_transient(encoded)
         keys = [row.key, *row.unique_keys]
-        prefixes = tuple(index.prefix for index in self._indexes)
+        prefixes = tuple(prefix for index in self._indexes for prefix in index.location.prefixes)
         if self._excluded_positions or not all(key.startswith(prefixes) for key in row.unique_keys):
             self._splits_all = True
         if self._splits_all or any(self._get(_OLD_HOLDER + key) for key in keys):

@@ -71,7 +71,6 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     advisory: int
     catalog: Catalog | None
     audited: tuple[str, ...]
-    garbage: int
     deferred: Mark
     pending_notifies: int
     table_events: int
@@ -102,7 +101,6 @@ class Block:
         "deferred",
         "definitions",
         "explicit",
-        "garbage",
         "isolation",
         "lease",
         "lock_wait_us",
@@ -166,7 +164,6 @@ class Block:
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
-        self.garbage: list[tuple[int, int]] = []
         """The indexes, as (table id, index id), that the transaction's DDL has dropped or replaced, and whose data must
         be deleted.
         """
@@ -721,7 +718,6 @@ class Block:
             advisory=self.locks.mark() if self.locks is not None else 0,
             catalog=self.catalog,
             audited=self.audited,
-            garbage=len(self.garbage),
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
             table_events=len(self.table_events),
@@ -768,7 +764,6 @@ class Block:
         if self.definitions is not None:
             self.definitions.resize(savepoint.definition_bytes, may_refuse=False)
         self.audited = savepoint.audited
-        del self.garbage[savepoint.garbage :]
         self.deferred.back_to(savepoint.deferred)
         self.services.statistics.cache.discard(self.table_events, savepoint.table_events)
         if self.pending_notifies is not None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -60,6 +59,6 @@ async def lock_discarded_rows(txn: Txn, old: Catalog, new: Catalog) -> None:
     for before, after in new.changes_since(old):
         if not isinstance(before, TableDesc) or old.tracking(None).is_temporary(before):
             continue
-        index_id = before.primary.id
-        if not isinstance(after, TableDesc) or after.primary.id != index_id:
-            await txn.lock_span(index_prefix(before.id, index_id), index_prefix(before.id, index_id + 1))
+        if not isinstance(after, TableDesc) or after.primary.id != before.primary.id:
+            for start, end in before.row_location.spans:
+                await txn.lock_span(start, end)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Charge
 from txndb.releases.versions import RELEASE
@@ -73,11 +74,11 @@ class Admin(Protocol):
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
 
-    async def on_emptied(self, table_id: int, index_id: int) -> None:
+    async def on_emptied(self, index: IndexLocation) -> None:
         """Note that all entries of a dropped index have been deleted."""
 
-    async def takes_much_space(self, start: bytes, end: bytes) -> bool:
-        """Whether the key span of a dropped index is worth a range deletion, if its old versions are counted."""
+    async def takes_much_space(self, index: IndexLocation) -> bool:
+        """Whether a dropped index is worth a range deletion, if its old versions are counted."""
 
     async def purge_dropped(self, *, ignores_protection: bool) -> Purged:
         """Delete the data of all retired indexes now, with their history."""

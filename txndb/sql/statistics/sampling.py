@@ -91,11 +91,11 @@ class Sample:
 
 async def _pages(view: ReadView, codec: TableCodec) -> AsyncIterator[Sequence[Any]]:
     """Yield a table's encoded rows, a page at a time."""
-    start = codec.primary.start
-    end = codec.primary.end
     program = make_program(codec, codec.primary, {}, (), Codegen({}, 0), Rows())
-    joined = program((), None) if program is not None and view.can_push_down(start, end) else b""
-    async for batch in view.scan(start, end, program=joined):
-        for page in [rows_apart(value) for _, value in batch] if joined else [[value for _, value in batch]]:
-            yield page
-        await asyncio.sleep(0)
+    for start, end in codec.primary.spans:
+        joined = program((), None) if program is not None and view.can_push_down(start, end) else b""
+        async for batch in view.scan(start, end, program=joined):
+            values = [value for _, value in batch]
+            for page in map(rows_apart, values) if joined else [values]:
+                yield page
+            await asyncio.sleep(0)

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
-from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.executor.scans.pushdown import Groups, read_groups
@@ -19,7 +18,7 @@ from txndb.sql.executor.table import TableCodec
 from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate
 from txndb.sql.types.core import INT8
-from txndb.txn.api import ReadView
+from txndb.txn.api import KeyValue, ReadView
 
 FIRST_ENTRIES: Final = 256
 """The number of entries that are read to estimate the average entry size."""
@@ -44,19 +43,17 @@ RangeSizes = Callable[[bytes, bytes], Awaitable[Sequence[RangeSize]]]
 """Returns the ranges that overlap [start, end), in key order."""
 
 
-def index_span(table: TableDesc, index: IndexDesc) -> tuple[bytes, bytes]:
-    start = index_prefix(table.id, index.id)
-    return start, prefix_end(start)
-
-
 async def measure(
     view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc, entries: int | None = None
 ) -> IndexSize:
-    """Return the size of an index. If `entries` is not given, the entries are counted: exactly for an index of up to 3
+    """Return the size of an index. If `entries` is not given, the entries are counted: exactly for a span of up to 3
     ranges, and by extrapolation for a larger one.
     """
-    start, end = index_span(table, index)
-    first = [pair async for batch in view.scan(start, end, limit=FIRST_ENTRIES) for pair in batch]
+    spans = table.location_of(index).spans
+    first: list[KeyValue] = []
+    for start, end in spans:
+        if wanted := FIRST_ENTRIES - len(first):
+            first += [pair async for batch in view.scan(start, end, limit=wanted) for pair in batch]
     if not first:
         return IndexSize(0, 0.0, 0.0, 1)
     key_bytes = sum(len(key) for key, _ in first) / len(first)
@@ -65,18 +62,27 @@ async def measure(
         return IndexSize(len(first), key_bytes, value_bytes, 1)
     if entries is not None:
         return IndexSize(entries, key_bytes, value_bytes, 1)
-    ranges = await range_sizes(start, end)
     codec = TableCodec(table)
+    entries = range_count = 0
+    for start, end in spans:
+        ranges = await range_sizes(start, end)
+        entries += await _estimate(view, codec, start, end, ranges)
+        range_count += len(ranges)
+    return IndexSize(entries, key_bytes, value_bytes, max(1, range_count))
+
+
+async def _estimate(
+    view: ReadView, codec: TableCodec, start: bytes, end: bytes, ranges: Sequence[RangeSize]
+) -> int:
+    """Estimate the number of entries in one span of an index, which overlaps these ranges."""
     if len(ranges) <= 3:
-        return IndexSize(await _count(view, codec, start, end), key_bytes, value_bytes, max(1, len(ranges)))
+        return await _count(view, codec, start, end)
     inner = ranges[1:-1]
     largest = max(inner, key=lambda one: one.bytes)
     scale = sum(one.bytes for one in inner) / largest.bytes if largest.bytes else len(inner)
     entries = round(scale * await _count(view, codec, largest.start, largest.end))
-    entries += await _count(view, codec, start, inner[0].start) + await _count(
-        view, codec, inner[-1].end, end
-    )
-    return IndexSize(entries, key_bytes, value_bytes, len(ranges))
+    entries += await _count(view, codec, start, inner[0].start)
+    return entries + await _count(view, codec, inner[-1].end, end)
 
 
 async def _count(view: ReadView, codec: TableCodec, start: bytes, end: bytes) -> int:

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     DETAILS_SLOT,
@@ -119,7 +120,7 @@ class JobState:
     def delete_member(self, txn: Txn, table_id: int) -> None:
         txn.delete(state_key(self._job_id, _FIRST_MEMBER_SLOT + table_id))
 
-    def set_staged(self, txn: Txn, indexes: list[tuple[int, int]]) -> None:
+    def set_staged(self, txn: Txn, indexes: list[IndexLocation]) -> None:
         """Record the indexes into which a table is being copied (rule J5)."""
         txn.put(state_key(self._job_id, GARBAGE_SLOT), msgspec.msgpack.encode(indexes))
 
@@ -128,7 +129,7 @@ class JobState:
         key = state_key(self._job_id, GARBAGE_SLOT)
         (row,) = await txn.get([key], Lock.EXCLUSIVE)
         if row is not None:
-            mark_garbage(txn, msgspec.msgpack.decode(row, type=list[tuple[int, int]]))
+            mark_garbage(txn, msgspec.msgpack.decode(row, type=list[IndexLocation]))
             txn.delete(key)
 
 

@@ -13,10 +13,11 @@ from typing import Final
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
-from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Index, Manifest, name_prefix
+from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
@@ -51,7 +52,7 @@ class BackupPlan(msgspec.Struct):
     """The data that a backup copies. It is chosen once, so that every run of the job copies the same data."""
 
     manifest: Manifest
-    known: list[Index]
+    known: list[IndexLocation]
     """The indexes that are already in the base backup, which this incremental backup builds on."""
     spared: tuple[int, ...]
     """The tables that are not copied, and so need no protection from garbage collection."""

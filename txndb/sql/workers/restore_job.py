@@ -12,10 +12,11 @@ from functools import partial
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
-from txndb.sql.backup.archive import Archive, BackupTarget, Index, Manifest, name_prefix
+from txndb.sql.backup.archive import Archive, BackupTarget, Manifest, name_prefix
 from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
@@ -59,7 +60,7 @@ class RestoreDetails(LocationDetails, kw_only=True):
     skip_missing_foreign_keys: bool
     ids: dict[int, int] = {}
     """The new id of each object in the backup that is to be created."""
-    indexes: list[tuple[Index, Index]] = []
+    indexes: list[tuple[IndexLocation, IndexLocation]] = []
     """The old and new ids of the indexes to copy."""
 
 

@@ -6,7 +6,6 @@ they are stored as the data arrives, like the entries of a new index. The commit
 
 from __future__ import annotations
 
-from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.backfill import IndexWriter, NewEntries
@@ -26,7 +25,7 @@ class BulkLoader:
         self._target = target
         indexes = (codec.primary, *codec.secondary)
         self._entries = NewEntries(codec, indexes, x, unique_violation)
-        self.writer = IndexWriter(kv, txn, codec.table.index_ids)
+        self.writer = IndexWriter(kv, txn, codec.table.locations)
 
     async def insert(self, rows: Rows, x: ExecContext) -> int:
         """Store more rows and return their number, or raise the error of the first one that fails."""
@@ -52,16 +51,12 @@ async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) 
     table = target.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
-    if table.strategy or has_after_checks(
-        block.base, table
-    ):  # a partitioned table routes its rows to partitions
+    if table.strategy or has_after_checks(block.base, table):
         return None
     known = block.base.by_id(table.id)
-    if isinstance(known, TableDesc) and not set(known.index_ids).isdisjoint(table.index_ids):
+    if isinstance(known, TableDesc) and not set(known.locations).isdisjoint(table.locations):
         return None
-    for index in table.index_ids:
-        start = index_prefix(*index)
-        end = prefix_end(start)
+    for start, end in (span for index in table.locations for span in index.spans):
         if not txn.can_push_down(start, end):  # the transaction has written there
             return None
         if [batch async for batch in txn.unlocked_view().scan(start, end, limit=1)]:

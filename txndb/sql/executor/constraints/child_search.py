@@ -133,11 +133,11 @@ class TableSearch:
     async def _scan_table(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
         codec = self.codec
         x.env.scans[codec.table.id, SEQUENTIAL] += 1
-        async for batch in full_txn(txn_of(x)).scan(
-            codec.primary.start, codec.primary.end, lock=Lock.SHARED, program=self._program(removed, x)
-        ):
-            if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
-                yield await self._locked(rows, x, lock)
+        program = self._program(removed, x)
+        for span in codec.primary.spans:
+            async for batch in full_txn(txn_of(x)).scan(*span, lock=Lock.SHARED, program=program):
+                if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
+                    yield await self._locked(rows, x, lock)
         await x.yield_to_loop(PAUSE_ROWS)  # A filter may have passed over many rows without a pause.
 
     def _program(self, removed: RemovedKeys, x: ExecContext) -> bytes:
@@ -167,7 +167,7 @@ class TableSearch:
         x.env.scans[self.codec.table.id, index.id] += len(removed)
         encode = index.prefixes_encoder(self._depth)
         columns = [self._parent_column[p] for p in index.columns[: self._depth]]
-        key_values = (index.normalize([row[p] for p in columns]) for row in removed.values())
+        key_values = ([row[p] for p in columns] for row in removed.values())
         prefixes = list(dict.fromkeys(prefix for values in key_values for prefix in encode(values)))
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):

@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from txndb.encoding.keys import keys_encoder
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -69,14 +68,8 @@ class Reference:
         self.is_alike = not any(self._convert)
         """Whether the child's values need no cast to be compared with the parent's."""
         pads = [p in self.child.pads or padded for p, padded in zip(self.columns, self.key.pads, strict=True)]
-        self._encode = keys_encoder(
-            self.key.kinds,
-            self.key.descending,
-            self.key.prefix,
-            positions=self.columns if self.is_alike else range(len(self.columns)),
-            padded=pads,
-            forms=self.key.forms,
-            sharding=self.key.sharding,
+        self._encode = self.key.keys_encoder(
+            self.columns if self.is_alike else range(len(self.columns)), pads
         )
 
     # --- keys

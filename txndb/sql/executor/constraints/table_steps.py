@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.modify.fk_relations import keyed_columns
@@ -17,7 +18,7 @@ from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writes.writer import is_assigned, is_referenced
 
-KeySource = tuple[bytes, bool]
+KeySource = tuple[IndexLocation, bool]
 """The prefix of a referenced index, and whether its rows are updated. It determines which keys are removed."""
 
 
@@ -29,7 +30,7 @@ class IncomingKey:
         parent = reference.parent.table
         self.action = action
         self.id = reference.desc.id
-        self.source: KeySource = (reference.key.prefix, action.on_update)
+        self.source: KeySource = (reference.key.location, action.on_update)
         self.is_enabled = is_enabled
         self.writes = is_enabled and action.writes
         self._reshape = None if parent.id == table.id else reshaper(table, parent)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.encoding.keys import index_prefix
+from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import row_codec
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -40,15 +40,16 @@ class IndexValues:
         self._positions = virtual_inputs(table, index)
         self.written = (*self._positions, *table.primary.columns)
         """The positions of the columns that determine the key and value stored for a row."""
-        self.prefix = index_prefix(table.id, index.id) + VALUES
-        self._skipped = len(index_prefix(table.id, table.primary.id))
+        self._prefixes = [prefix + VALUES for prefix in table.location_of(index).prefixes]
+        self.spans = [(prefix, prefix_end(prefix)) for prefix in self._prefixes]
+        self._rows = table.row_location
         columns = [table.column_at(position) for position in self._positions]
         self._encode, self._decode = with_composites(
             enumerate(columns), row_codec([type_by_oid(column.type_oid).row_kind for column in columns])
         )
 
     def key(self, row: Sequence[Datum]) -> bytes:
-        return self.prefix + self._key_of(row)[self._skipped :]
+        return self._prefixes[0] + self._rows.relative(self._key_of(row))
 
     def keys(self, row: Sequence[Datum]) -> dict[bytes, bytes]:
         """Return the key and value to store for a row, or nothing if the row is not in the index."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import Final
 
-from txndb.encoding.keys import encode_bytes, encode_int, index_prefix, prefix_end
+from txndb.encoding.keys import encode_bytes, encode_int, prefix_end
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -39,15 +39,15 @@ class EntryCodec:
         """What the statistics count a search of this index as."""
         self.written = (*index.inputs, *table.primary.columns)
         """The positions of the columns that determine a row's index entries."""
-        self._prefix = index_prefix(table.id, index.id)
+        (self._prefix,) = table.location_of(index).prefixes
         self._key_of = key_of
-        self._skipped = len(index_prefix(table.id, table.primary.id))
+        self._rows = table.row_location
 
     def _own_key(self, row: Sequence[Datum]) -> bytes | None:
         """Return the encoded primary key that ends a row's index keys, or None if a partial index omits the row."""
         if self.index.where >= 0 and row[self.index.where] is not True:
             return None
-        return self._key_of(row)[self._skipped :]
+        return self._rows.relative(self._key_of(row))
 
 
 class InvertedCodec(EntryCodec):

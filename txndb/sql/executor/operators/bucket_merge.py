@@ -14,9 +14,9 @@ from collections.abc import AsyncIterator
 from operator import itemgetter
 from typing import Final
 
-from txndb.encoding.keys import decode_element
 from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
 from txndb.sql.executor.spill.sizes import BATCH_BYTES
+from txndb.sql.executor.table import IndexCodec
 from txndb.txn.api import KeyValue, ScanOptions, Span
 
 SPANS_AT_ONCE: Final = 64
@@ -36,22 +36,18 @@ class _Cursor:
 
     __slots__ = ("entries", "offset", "rest")
 
-    def __init__(self, span: Span, prefix_bytes: int) -> None:
+    def __init__(self, span: Span, offset: int) -> None:
         self.rest: Span | None = span
         self.entries: list[KeyValue] = []
-        self.offset = decode_element(span[0], prefix_bytes)[1]
+        self.offset = offset
         """Where the indexed columns begin in its keys."""
 
 
 class BucketMerge:
-    """Merges spans from the buckets of a hash-sharded index into index order.
+    """Merges spans from the buckets of an index into index order. Each span must lie within one bucket."""
 
-    Each span must lie within one bucket. `prefix_bytes` is the length of the index's key prefix, which the bucket
-    number follows.
-    """
-
-    def __init__(self, spans: list[Span], prefix_bytes: int, options: ScanOptions) -> None:
-        self._cursors = [_Cursor(span, prefix_bytes) for span in spans]
+    def __init__(self, spans: list[Span], index: IndexCodec, options: ScanOptions) -> None:
+        self._cursors = [_Cursor(span, index.columns_offset(span[0])) for span in spans]
         self._options = options
 
     async def values(self, x: ExecContext, expected: int) -> AsyncIterator[list[bytes]]:

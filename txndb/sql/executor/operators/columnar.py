@@ -191,7 +191,7 @@ def picked_columns(node: ph.Physical) -> list[int]:
 
 
 def _snapshot(x: ExecContext, part: ph.ColumnarRows) -> Timestamp:
-    found = [x.view.snapshot_of(*table.span) for table in part.tables]
+    found = [x.view.snapshot_of(*span) for table in part.tables for span in table.spans]
     if None in found or found[0] is None:
         raise ColumnarError("the transaction takes locks, or has written to one of the tables")
     return found[0]

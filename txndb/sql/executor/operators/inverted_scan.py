@@ -58,7 +58,7 @@ class InvertedScan(Operator):
         if spans:
             async for _, entries in scan_spans(x, spans, ScanOptions(Lock.NONE)):
                 async for rows in self.fetcher.rows(
-                    x, [self.table.primary.prefix + own for _, own in entries]
+                    x, [self.table.primary.location.absolute(own) for _, own in entries]
                 ):
                     yield rows
 
@@ -69,7 +69,7 @@ class InvertedScan(Operator):
             start = await _rarest(x, starts)
             await x.yield_to_loop(FETCHED_ROWS)
             async for entries in x.view.scan(start, prefix_end(start), lock=Lock.NONE):
-                keys = [self.table.primary.prefix + key[len(start) :] for key, _ in entries]
+                keys = [self.table.primary.location.absolute(key[len(start) :]) for key, _ in entries]
                 if len(wanted) > 1:
                     keys = await interruptible(partial(seen.keep_new, keys, keys))
                 for first in range(0, len(keys), FETCHED_ROWS):

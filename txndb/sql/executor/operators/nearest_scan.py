@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from txndb.encoding.locations import IndexLocation
 from txndb.encoding.rows import join_pages, join_rows
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
@@ -139,7 +140,7 @@ class VectorIndexScan(Operator):
 
     values: Values
     index: VectorCodec
-    primary_prefix: bytes
+    row_location: IndexLocation
     program: Program
     fetcher: Fetcher
     vectors: Batch
@@ -211,7 +212,7 @@ class VectorIndexScan(Operator):
         if not entries:
             return []
         codes = [code for code, _ in entries]
-        keys = [self.primary_prefix + key for _, key in entries]
+        keys = [self.row_location.absolute(key) for _, key in entries]
         lengths = code_lengths(codes).tolist() if self._operator == "<#>" else [1.0] * len(codes)
         return sorted(map(Candidate, nearest.measure(codes).tolist(), keys, lengths))[:count]
 

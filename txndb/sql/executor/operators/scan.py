@@ -278,9 +278,8 @@ class SpanScan(Operator):
         """Like `_scanned`, for the buckets of a hash-sharded index. The first batch has at most `size` entries, so that
         no more rows are fetched and locked than in a scan of one span."""
         options = self.options(x, 0)
-        prefix_bytes = len(self.bounds.index.prefix)
         async for spans in self.bounds.spans(outer, x, self.reverse, SPANS_AT_ONCE):
-            async for values in BucketMerge(spans, prefix_bytes, options).values(x, size):
+            async for values in BucketMerge(spans, self.bounds.index, options).values(x, size):
                 for some in (values[:size], values[size:]):
                     if some and (entries := self.entries.page(x, join_rows(some))):
                         yield entries

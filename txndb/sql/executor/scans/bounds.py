@@ -66,9 +66,7 @@ class BoundsCode:
         """Whether there is at most one key or span."""
         self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == KeyPartKind.SKIP
         if self.is_single:
-            encode = index.encoder(self._count)
-            plain = not (index.formed or any(index.pads))
-            self.encode: Encoder = encode if plain else lambda values: encode(index.normalize(values))
+            self.encode: Encoder = index.encoder(self._count)
             """Encodes the values of all leading columns."""
 
     def key(self, row: Row, p: Sequence[Datum], ctx: EvalContext) -> bytes | None:
@@ -131,9 +129,8 @@ class BoundsCode:
             yield given
             return
         index = self.index
-        start = index.start
-        end = index.end
-        offset = len(index.prefix)
+        ((start, end),) = index.spans  # An index with buckets has no skip scan.
+        offset = len(index.prefixes[0])
         while start < end:
             pages = x.view.scan(start, end, lock=Lock.NONE, limit=1, reverse=reverse)
             keys = [key async for page in pages for key, _ in page]
@@ -207,10 +204,11 @@ class BoundsCode:
         if self.index.sharding is not None:
             prefixes.sort(reverse=reverse)
         first, after_first, last, after_last = suffixes
-        lowest = self.index.start
+        if not (first or self._count or self.index.sharding):
+            first = self.index.floor
         spans = []
         for prefix in prefixes:
-            start = prefix_end(prefix + first) if after_first else max(prefix + first, lowest)
+            start = prefix_end(prefix + first) if after_first else prefix + first
             end = prefix_end(prefix + last) if after_last else prefix + last
             if start < end:
                 spans.append((start, end))

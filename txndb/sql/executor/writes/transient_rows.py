@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from txndb.encoding.keys import TRANSIENT_INDEX_ID, index_prefix, prefix_end
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.table import TableCodec
 from txndb.txn.coordinator import Transaction
@@ -33,12 +32,6 @@ _DECODER: Final = msgspec.msgpack.Decoder(TransientRow)
 _INSERTED: Final = b"i"
 _IMAGE_COUNT_KEY: Final = b"\0transient rows"
 """The note that holds the number of images that the transaction has written. No row has this key."""
-
-
-def transient_span(table_id: int) -> tuple[bytes, bytes]:
-    """Return the span of a table's images. A transaction's keys sort in the order of its deletions."""
-    prefix = index_prefix(table_id, TRANSIENT_INDEX_ID)
-    return prefix, prefix_end(prefix)
 
 
 def decode_transient(value: bytes) -> TransientRow:
@@ -60,14 +53,17 @@ def note_updated(txn: Transaction, codec: TableCodec, old: Rows, new: Rows) -> N
 
 
 def write_images(txn: Transaction, codec: TableCodec, deleted: Rows) -> None:
-    """Write an image of each deleted row that the transaction had inserted. The rows include their virtual columns."""
+    """Write an image of each deleted row that the transaction had inserted. The rows include their virtual columns.
+
+    After their prefix, the keys of a transaction's images sort in the order of its deletions.
+    """
     notes = txn.notes()
     if not notes.has_writes:
         return
     keys = codec.primary.unique_keys(deleted)
     noted = notes.values_at(None, [_IMAGE_COUNT_KEY, *keys])
     count = int.from_bytes(noted.get(_IMAGE_COUNT_KEY) or b"")
-    prefix = index_prefix(codec.table.id, TRANSIENT_INDEX_ID) + txn.attempt_id
+    prefix = codec.table.transient_location.prefixes[0] + txn.attempt_id
     for key, row in zip(keys, deleted, strict=True):
         if noted.get(key):
             count += 1

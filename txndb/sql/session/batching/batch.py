@@ -332,8 +332,8 @@ class WriteBatch(StatementBatch):
             else:
                 txn.put(key, value)
         self._values.update(statement.writes)
-        if prefix := statement.executable.published_prefix:
-            self._published_keys.update(key for key in statement.writes if key.startswith(prefix))
+        if prefixes := statement.executable.published_prefixes:
+            self._published_keys.update(key for key in statement.writes if key.startswith(prefixes))
         for counts in statement.row_counts:
             self._block.count_rows(*counts)
 

@@ -7,13 +7,14 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TypeGuard
 
-from txndb.encoding.keys import prefix_end, table_prefix
+from txndb.encoding.keys import prefix_end
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql import functions as builtin
 from txndb.sql import types
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.store import SYSTEM
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
@@ -81,7 +82,10 @@ async def query_timestamp(
     oldest = _oldest_allowed(services, env, node, params)
     if oldest is None:
         return as_of_timestamp(services, env, node, params)
-    spans = [(prefix, prefix_end(prefix)) for prefix in (SYSTEM, *map(table_prefix, tables))]
+    spans = [(SYSTEM, prefix_end(SYSTEM))]
+    catalog = services.leases.current_catalog()
+    for table in map(catalog.descriptors.get, tables) if catalog is not None else ():
+        spans += table.key_spans if isinstance(table, TableDesc) else ()
     return _follower_ts_or_now(oldest, await services.admin.control.newest_follower_ts(spans), services)
 
 

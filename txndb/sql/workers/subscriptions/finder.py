@@ -17,7 +17,7 @@ from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import format_text
-from txndb.txn.api import Lock, ScanOptions, Txn
+from txndb.txn.api import Lock, ScanOptions, Txn, scan_each
 
 _EXACT_KINDS: Final = ("int", "bool", "str", "bytes", "uuid")
 """Values of these kinds are equal only if their texts are."""
@@ -85,7 +85,7 @@ class RowFinder:
     async def _candidates(self, probes: Rows, txn: Txn) -> AsyncIterator[Sequence[bytes | None]]:
         index = self.unique or self._narrowing
         if index is None:
-            async for page in txn.scan(self._codec.primary.start, self._codec.primary.end):
+            async for page in scan_each(txn, self._codec.primary.spans):
                 yield [value for _, value in page]
             return
         keys = sorted({key for key in index.unique_keys(probes) if len(key) <= KEY_BYTES_MAX})

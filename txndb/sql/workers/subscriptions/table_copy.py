@@ -111,7 +111,7 @@ class TableCopy:
             self._staged = [await c.with_new_index_ids(table) for table in self._originals]
             await self._checkpoint.fence(c.txn)
             self._checkpoint.state.set_staged(
-                c.txn, [index for table in self._staged for index in table.index_ids]
+                c.txn, [index for table in self._staged for index in table.locations]
             )
 
     async def _compile(self, relation: Relation, block: Block) -> tuple[ExecContext, Target]:

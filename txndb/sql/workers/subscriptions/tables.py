@@ -49,8 +49,8 @@ def fires_row_triggers(tables: Iterable[TableDesc]) -> bool:
 async def check_empty(view: ReadView, catalog: Catalog, table: TableDesc) -> None:
     """Raise 55000 if a table that is to be copied has rows."""
     for part in with_partitions(catalog, table):
-        primary = table_codec(catalog, part).primary
-        if any([page async for page in view.scan(primary.start, primary.end, limit=1)]):
+        spans = table_codec(catalog, part).primary.spans
+        if any([page for span in spans async for page in view.scan(*span, limit=1)]):
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
                 f'cannot copy into table "{table.name}", because it is not empty',
@@ -63,4 +63,3 @@ def install_new_storage(block: Block, c: DdlContext) -> None:
     record_collation_versions(c, c.x.catalog)
     store_changes(c, c.x.catalog)
     block.set_catalog(c.catalog)
-    block.garbage += c.garbage
