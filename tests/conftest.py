@@ -18,6 +18,7 @@ pytest_plugins = [
     "tests.support.postgres.plugin",
     "tests.support.skips",
     "tests.support.slow",
+    "tests.support.sql.colocating",
 ]
 
 

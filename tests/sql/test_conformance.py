@@ -11,11 +11,14 @@ import pytest
 
 from tests.support.postgres.records import Mode
 from tests.support.sql import slt
+from tests.support.sql.colocating import colocating_all_tables
 from tests.support.sql.harness import Database, outcome, run_async
 
 SCRIPTS = sorted(slt.SCRIPTS.glob("*.slt"))
 SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]
 """The scripts that also run on PostgreSQL, because they use no txndb-specific features."""
+NUMBERS_STORED_ROWS = "answers_definitions"
+"""This script adds an identity column, which numbers the rows in the order in which they are stored."""
 
 
 @pytest.mark.slow
@@ -27,6 +30,15 @@ def test_conformance_script_passes_on_txndb(path: Path) -> None:
 
     problems = run_async(run())
     assert not problems, "\n".join(problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "path", [path for path in SCRIPTS if path.stem != NUMBERS_STORED_ROWS], ids=lambda p: p.stem
+)
+def test_conformance_script_passes_with_every_table_in_a_group(path: Path) -> None:
+    with colocating_all_tables():
+        test_conformance_script_passes_on_txndb(path)
 
 
 @pytest.mark.parametrize("path", SHARED, ids=lambda p: p.stem)

@@ -9,9 +9,9 @@ import enum
 
 import msgspec
 
-from txndb.encoding.keys import TABLES, decode_element, table_prefix
+from txndb.encoding.keys import TABLES, decode_element, decode_group_prefix, table_prefix
 from txndb.primitives.ids import NodeId
-from txndb.resources.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
+from txndb.resources.limits import GROUP_RANGE_BYTES_SPLIT, RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 LocalityConstraints = tuple[str, ...]
 """Locality constraints, each `+key=value` (required) or `-key=value` (prohibited)."""
@@ -77,6 +77,7 @@ class Policy(msgspec.Struct, frozen=True):
     settings: ClusterSettings = ClusterSettings()
     default: Zone = Zone()
     tables: dict[int, TableZone] = {}
+    """The zones of tables and of groups, by their ids."""
     stages: dict[NodeId, DecommissionStage] = {}
     drained: dict[NodeId, int] = {}
     """The drained nodes, which must hold no leases, each with its incarnation, so that a restart ends the drain."""
@@ -94,9 +95,19 @@ class Policy(msgspec.Struct, frozen=True):
             self.default, **{name: getattr(table_zone.zone, name) for name in table_zone.own}
         )
 
+    def zone_of_group(self, group_id: int) -> Zone:
+        """Like `zone_of`, but with larger ranges unless an operator has chosen their size."""
+        zone = self.zone_of(group_id)
+        own = self.tables[group_id].own if group_id in self.tables else ()
+        if "range_max_bytes" in own or zone.range_max_bytes != RANGE_BYTES_SPLIT:
+            return zone
+        return msgspec.structs.replace(zone, range_max_bytes=GROUP_RANGE_BYTES_SPLIT)
+
     def zone_at(self, key: bytes) -> Zone:
         """Return the zone of a key. The catalog has as many replicas as any table, since tables are useless without
         it."""
+        if (group := decode_group_prefix(key)) is not None:
+            return self.zone_of_group(group[0])
         if not self.tables:
             return self.default
         if key < TABLES:

@@ -25,6 +25,7 @@ from txndb.cluster.sequencepeers import SequencePeers
 from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
+from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.primitives.ids import NodeId, Timestamp
@@ -286,7 +287,7 @@ class SqlNode:
             self._collecting = False
 
     async def _split_buckets(self) -> None:
-        """Split hash-sharded indexes at their buckets, in case the node that created one has failed to."""
+        """Split hash-sharded indexes and groups at their buckets, in case the node that created one has failed to."""
         if self._node.version_in_use < Since.HASH_SHARDING:
             return
         with reading(self.services, None) as block:
@@ -300,19 +301,20 @@ class SqlNode:
             self._bucket_starts.add(key)
 
     async def on_emptied(self, index: IndexLocation) -> None:
-        """Let the ranges of a dropped table or index be merged away, and remove a dropped table's zone."""
+        """Let the ranges of a dropped table, index or group be merged away, and remove its zone."""
         node = self._node
         table_id = index.table_id
         if node.version_in_use < Since.PLACEMENT:
             return
-        await self.control.unsplit(
-            [
-                shape.start
-                for start, end in index.spans
-                for shape in await self.ranges(start, end)
-                if shape.start >= start
-            ]
-        )
+        starts = [
+            shape.start
+            for start, end in index.spans
+            for shape in await self.ranges(start, end)
+            if shape.start >= start
+        ]
+        if index.index_id == GROUP_INDEX_ID:
+            starts.append(table_prefix(table_id + 1))
+        await self.control.unsplit(starts)
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
             await self.control.configure_zone(table_id, {})
 

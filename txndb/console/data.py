@@ -13,7 +13,7 @@ from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tabl
 from txndb.console.markup import Html, progress_bar, share_bar, state, table, tag
 from txndb.console.query import Query
 from txndb.console.units import size
-from txndb.encoding.keys import TABLES, prefix_end, table_prefix
+from txndb.encoding.keys import TABLES, decode_group_prefix, prefix_end, table_prefix
 from txndb.primitives.ids import RangeId
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
@@ -81,6 +81,9 @@ def _contents(tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]
     """Name the tables whose keys a range covers."""
     first = bisect_right(tables, one.start, key=lambda table: prefix_end(table_prefix(table.id)))
     end = bisect_left(tables, one.end, key=lambda table: table_prefix(table.id))
+    if (group := decode_group_prefix(one.start)) is not None:
+        tables = [table for table in tables if table.group and table.group.id == group[0]]
+        first, end = 0, len(tables)
     names: list[object] = ["the catalog"] * (one.start < TABLES)
     names += map(_table_link, tables[first : min(end, first + _TABLES_NAMED)])
     if end - first > _TABLES_NAMED:

@@ -34,7 +34,8 @@ The keys in the storage engine, by first byte (a "user key" is a key that transa
 User keys, by first byte: 05 meta, 08 system, 10 tables (`txndb.encoding.locations`); `KEY_MIN` <= user key < `KEY_MAX`.
 
 In a hash-sharded index, the columns are preceded by an int element, the bucket number. `bucket_of` computes that number
-from the encoded columns, so equal values get the same bucket.
+from the encoded columns, so equal values get the same bucket. In a group of co-located tables, the bucket comes before
+the table's id instead, and `group_bucket` computes it from the first column's value.
 
 Only the "C" collation is supported. Keys drop a Decimal's scale: 1.0 and 1.00 have one key, and the row keeps the
 scale.
@@ -211,6 +212,21 @@ def bucket_of(elements: bytes, buckets: int) -> int:
     return (crc32(elements) * 0x9E3779B1 & 0xFFFFFFFF) * buckets >> 32
 
 
+def group_bucket(group_key: Datum, bucket_count: int) -> int:
+    """Return the bucket of a group for an integer, a uuid or a text (rule N2). This function must never change.
+
+    Fibonacci hashing gives consecutive integers different buckets for as long as possible. No row has NULL as its group
+    key, so a search for NULL may look anywhere.
+    """
+    if type(group_key) is int:
+        return (group_key * 0x9E3779B97F4A7C15 & 0xFFFFFFFFFFFFFFFF) * bucket_count >> 64
+    if group_key is None:
+        return 0
+    return bucket_of(
+        encode_str(group_key) if type(group_key) is str else encode_uuid(group_key), bucket_count
+    )
+
+
 def bucket_prefixes(prefix: bytes, buckets: int) -> list[bytes]:
     """Return the prefix of each bucket of an index."""
     return [prefix + encode_int(bucket) for bucket in range(buckets)]
@@ -225,6 +241,7 @@ def key_encoder(
     padded: Sequence[bool] = (),
     forms: Sequence[Form | None] = (),
     sharding: Sharding | None = None,
+    group_prefixes: Sequence[bytes] = (),
 ) -> Encoder:
     """Generate a function that encodes a tuple of `kinds` (see `KINDS`) as a key that starts with `prefix`.
 
@@ -232,39 +249,43 @@ def key_encoder(
     encoder raises `OverflowError` or `ValueError` for a value that its kind cannot hold.
 
     With `positions`, the encoder takes a row and picks the elements from it. Trailing spaces are stripped from
-    `padded` elements, and an element with an entry in `forms` is converted by that function first.
+    `padded` elements, and an element with an entry in `forms` is converted by that function first. With
+    `group_prefixes`, the first value's bucket chooses one of them in place of `prefix`.
     """
-    lines = _tuple_source(kinds, descending, positions, padded, forms)
+    lines = _tuple_source(kinds, descending, positions, padded, forms, len(group_prefixes))
     text = ["def encode(values):", *lines, f"    return {_joined(kinds, sharding)}"]
-    encode: Encoder = define("\n".join(text), _scope(prefix, forms, sharding), "encode")
+    encode: Encoder = define("\n".join(text), _scope(prefix, forms, sharding, group_prefixes), "encode")
     return encode
 
 
 def keys_encoder(
     kinds: Sequence[str],
     descending: Sequence[bool],
-    prefix: bytes,
+    prefix: bytes = b"",
     *,
     positions: Sequence[int],
     padded: Sequence[bool],
     forms: Sequence[Form | None] = (),
     sharding: Sharding | None = None,
+    group_prefixes: Sequence[bytes] = (),
 ) -> Callable[[Sequence[Sequence[Datum]]], list[bytes]]:
     """Like `key_encoder`, but the generated function encodes many rows in one call."""
-    lines = _tuple_source(kinds, descending, positions, padded, forms)
+    lines = _tuple_source(kinds, descending, positions, padded, forms, len(group_prefixes))
     text = ["def encode(rows):", "  keys = []", "  add = keys.append", "  for values in rows:"]
     text += [*lines, f"    add({_joined(kinds, sharding)})", "  return keys"]
     encode: Callable[[Sequence[Sequence[Datum]]], list[bytes]] = define(
-        "\n".join(text), _scope(prefix, forms, sharding), "encode"
+        "\n".join(text), _scope(prefix, forms, sharding, group_prefixes), "encode"
     )
     return encode
 
 
-def _scope(prefix: bytes, forms: Sequence[Form | None], sharding: Sharding | None) -> dict[str, Any]:
+def _scope(
+    prefix: bytes, forms: Sequence[Form | None], sharding: Sharding | None, group_prefixes: Sequence[bytes]
+) -> dict[str, Any]:
     """Return the globals for a generated encoder."""
     scope: dict[str, Any] = {f"encode_{kind}": encoder for kind, encoder in _ENCODERS.items()}
     scope.update(prefix=prefix, NULL=NULL, NULL_DESC=NULL_DESC, SMALL=_SMALL, INVERT=_INVERT)
-    scope.update(TWO=_TWO, THREE=_THREE, FOUR=_FOUR)
+    scope.update(TWO=_TWO, THREE=_THREE, FOUR=_FOUR, group_prefixes=group_prefixes, group_bucket=group_bucket)
     scope |= {f"form{i}": form for i, form in enumerate(forms)}
     if sharding is not None:
         scope.update(prefixes=bucket_prefixes(prefix, sharding.buckets), bucket_of=bucket_of)
@@ -288,6 +309,7 @@ def _tuple_source(
     positions: Sequence[int],
     padded: Sequence[bool],
     forms: Sequence[Form | None],
+    group_bucket_count: int,
 ) -> list[str]:
     """Generate the source lines that encode `values` into the local variables v0, v1 and so on."""
     flags = tuple(descending) or (False,) * len(kinds)
@@ -302,6 +324,10 @@ def _tuple_source(
     lines += [
         f"    if {n} is not None: {n} = {n}.rstrip(' ')" for n, p in zip(names, padded, strict=False) if p
     ]
+    if group_bucket_count:
+        if not kinds:
+            raise ValueError("a key in a group needs its first column to compute its bucket")
+        lines.append(f"    prefix = group_prefixes[group_bucket(v0, {group_bucket_count})]")
     lines += [f"    if v{i} is not None: v{i} = form{i}(v{i})" for i, form in enumerate(forms) if form]
     for name, kind, desc in zip(names, kinds, flags, strict=True):
         lines += _element_source(name, kind, desc)
@@ -442,19 +468,49 @@ The ids of real indexes are higher. Garbage collection removes even the newest v
 """
 
 
+GROUP_INDEX_ID: Final = 16000
+"""A group's keys begin like those of this index of a table that has the group's id (rule N1)."""
+
+
 def table_prefix(table_id: int) -> bytes:
-    """Return the key prefix that all indexes of a table share."""
+    """Return the key prefix that all indexes of a table share, except those in a group."""
     return TABLES + encode_int(table_id)
+
+
+def group_prefix(group_id: int) -> bytes:
+    """Return the prefix of all keys in a group. A bucket's number follows it."""
+    return table_prefix(group_id) + encode_int(GROUP_INDEX_ID)
+
+
+def decode_group_prefix(key: bytes) -> tuple[int, int] | None:
+    """Return the id of the group in which a key or a range boundary lies and its bucket, or None if it is in none."""
+    ids = _decode_ids(key, 1) if key[:1] == TABLES else None
+    if ids is None or ids[1] != GROUP_INDEX_ID:
+        return None
+    try:
+        return ids[0], decode_element(key, ids[2])[0]
+    except ValueError:
+        return ids[0], 0
 
 
 def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
     """Return the table id, the index id and the offset of the first column of an index key. Return None if the key is
-    not under `TABLES` or ends before the index id.
+    not under `TABLES` or ends before the index id. A group and a bucket are skipped (rule N4).
     """
-    if key[:1] != TABLES:
-        return None
+    ids = _decode_ids(key, 1) if key[:1] == TABLES else None
+    if ids is None or ids[1] != GROUP_INDEX_ID:
+        return ids
+    return _decode_ids(key, ids[2] + bucket_length(key, ids[2]))
+
+
+def bucket_length(key: bytes, offset: int) -> int:
+    """Return the length of the encoded bucket number at an offset. It is below 256."""
+    return 1 if key[offset : offset + 1] == _POS[0] else 2
+
+
+def _decode_ids(key: bytes, offset: int) -> tuple[int, int, int] | None:
     try:
-        table_id, offset = decode_element(key, 1)
+        table_id, offset = decode_element(key, offset)
         index_id, offset = decode_element(key, offset)
     except ValueError:
         return None
@@ -473,7 +529,7 @@ def is_transient_version(engine_key: bytes) -> bool:
 
 
 def index_span_of(key: bytes) -> tuple[bytes, bytes] | None:
-    """Return the key span of the index to which a key belongs, or None if it belongs to none."""
+    """Return the key span of an index that contains a key, or None if the key belongs to no index."""
     decoded = decode_table_prefix(key)
     if decoded is None:
         return None

@@ -168,3 +168,5 @@ class Since:
     """A new leader fetches a large lock table from its predecessor (rule L4)."""
     DISK_RESERVE: Final = 15
     """Replicas with full disks accept changes of the catalog, and leaders delete dropped data on request."""
+    GROUPS: Final = 15
+    """Tablespaces are stored, and their tables share buckets (rule N1)."""

@@ -100,6 +100,8 @@ LOG_KEEP_BYTES: Final = 64 * 1024 * 1024
 whatever their number. Otherwise its snapshot would be outdated on arrival, and another one would begin."""
 
 # ranges
+GROUP_RANGE_BYTES_SPLIT: Final = 512 * 1024 * 1024
+"""A bucket of a group is split later than other ranges, because its transactions then span ranges (rule N6)."""
 RANGE_BYTES_SPLIT: Final = 64 * 1024 * 1024
 REPLICATION_FACTOR: Final = 3
 LOCK_WAITERS_MAX: Final = 10_000

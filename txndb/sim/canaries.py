@@ -28,6 +28,7 @@ import msgspec
 
 from txndb.sim.options import (
     BOUND_RAISED,
+    COLOCATE,
     JOB,
     LATE_WRITE,
     SHARD,
@@ -197,6 +198,9 @@ CANARIES: Final = tuple(
         ("G16", "two processes of one machine may hold the same range", ("move", "zone")),
         ("F1", "failure detector probes are not answered"),
         ("F2", "a member is suspected from gossip alone", DEPOSED),
+        ("N2", "a list of group keys is looked for in the buckets of other values", (), (COLOCATE,)),
+        ("N3", "a rewrite copies only the first span of a table", (), (COLOCATE,)),
+        ("N4", "a change stream takes a group for the table of a key", (COLOCATE,), (STREAM,)),
         ("H2", "merging hash buckets emits rows before their order is certain", (), (SHARD,)),
         ("J1", "a job keeps running after it has lost its claim", (), (JOB,)),
         ("J3", "all runs of a backup write files of the same names", (), (JOB,)),

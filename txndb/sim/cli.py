@@ -73,6 +73,9 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
     help="Inject a bug that breaks this rule. The run should then fail.",
 )
 @click.option("--jobs", type=click.IntRange(1), default=1, help="The number of seeds to run in parallel.")
+@click.option(
+    "--colocate", is_flag=True, help="Put every eligible table into a group, in each run that can have one."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each seed.")
 @click.option(
     "--trace",
@@ -101,6 +104,7 @@ def command(
     seconds: float,
     canary: tuple[str, ...],
     jobs: int,
+    colocate: bool,
     as_json: bool,
     trace: str | None,
     debug: bool,
@@ -116,6 +120,7 @@ def command(
         seconds=seconds,
         canaries=canary,
         parts=parts,
+        colocates=colocate,
     )
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:

@@ -106,6 +106,9 @@ LATE_WRITE: Final = "late_write"
 SHARD: Final = "shard"
 """The operator action that tests hash-sharded indexes. A run that has it shards some indexes during setup."""
 SHARD_SHARE: Final = 0.12
+COLOCATE: Final = "colocate"
+"""The operator action that tests groups. A run that has it puts every eligible table into one during setup."""
+COLOCATE_SHARE: Final = 0.12
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
@@ -296,12 +299,13 @@ def draw_options(
     canaries: tuple[str, ...] = (),
     sql: bool = False,
     rare: bool = True,
+    colocates: bool = False,
 ) -> WorldOptions:
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
-    means that the run uses the real SQL database, and `rare` allows `RARE_FAULTS`. Optional features use separate
-    random generators, so that adding one does not change the other options of a seed.
+    means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE`.
+    Optional features use separate random generators, so that adding one does not change the other options of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -352,6 +356,9 @@ def draw_options(
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
     options = _with_rare(options, used) if rare else options
     options = _with_subscription(_with_stream(options)) if sql and DATABASE in allowed else options
+    options = (
+        _with_group(options, always=colocates) if sql and (colocates or DATABASE in allowed) else options
+    )
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
     return _with_regions(options, used) if sql else options
 
@@ -417,6 +424,18 @@ def _with_machines(options: WorldOptions) -> WorldOptions:
     """Let the nodes of some larger clusters share three machines."""
     shares = options.nodes > 3 and derive(options.seed, "options/machines").random() < 0.25
     return msgspec.structs.replace(options, shares_machines=shares)
+
+
+def _with_group(options: WorldOptions, *, always: bool) -> WorldOptions:
+    """Co-locate the tables of some runs whose cluster version has groups."""
+    is_drawn = always or derive(options.seed, COLOCATE).random() < COLOCATE_SHARE
+    if not is_drawn or options.first_version < Since.GROUPS:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (COLOCATE,) * max(1, len(options.database_kinds) // 2),
+        database_every_us=min(options.database_every_us, 600_000),
+    )
 
 
 def _with_sharding(options: WorldOptions) -> WorldOptions:

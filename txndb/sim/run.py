@@ -43,6 +43,7 @@ class Request(msgspec.Struct, frozen=True):
     seconds: float = 10.0
     canaries: tuple[str, ...] = ()
     parts: str = NODE_PARTS
+    colocates: bool = False
 
     def options(self, seed: int) -> WorldOptions:
         return draw_options(
@@ -53,6 +54,7 @@ class Request(msgspec.Struct, frozen=True):
             seconds=self.seconds,
             canaries=self.canaries,
             sql=self.parts == NODE_PARTS,
+            colocates=self.colocates,
         )
 
     def replay_line(self, seed: int) -> str:
@@ -62,6 +64,8 @@ class Request(msgspec.Struct, frozen=True):
             line += f" --workload {self.workload}"
         if self.nodes:
             line += f" --nodes {self.nodes}"
+        if self.colocates:
+            line += " --colocate"
         for canary in self.canaries:
             line += f" --canary {canary}"
         if self.parts != NODE_PARTS:

@@ -16,7 +16,7 @@ from txndb.cluster.role import NodeRole
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.spans import key_text
@@ -217,13 +217,13 @@ class InternalTables:
         rows = Rows()
         for table_id in (0, *sorted(policy.tables)):
             table = catalog.by_id(table_id)
-            zone = policy.zone_of(table_id)
-            if not table_id or isinstance(table, TableDesc):
+            zone = (policy.zone_of_group if isinstance(table, TablespaceDesc) else policy.zone_of)(table_id)
+            if not table_id or isinstance(table, TableDesc | TablespaceDesc):
                 rules = (
                     ZONE_OPTIONS[name].show(getattr(zone, name))
                     for name in ("constraints", "lease_preferences")
                 )
-                table_columns = (table_id, table.name) if isinstance(table, TableDesc) else (None, None)
+                table_columns = (table_id, table.name) if table is not None else (None, None)
                 rows.append((*table_columns, zone.num_replicas, *rules, zone.range_max_bytes))
         return rows
 

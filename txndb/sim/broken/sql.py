@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, cast
 
+from txndb.encoding.keys import GROUP_INDEX_ID, decode_table_prefix, encode_int, group_bucket
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
@@ -18,16 +19,18 @@ from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView
+from txndb.sql.executor.scans import bounds
 from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.sequences.cache import Counter, SequenceCache
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import full_txn
+from txndb.sql.replication import sorting
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import Lock, Txn, scan_each
+from txndb.txn.api import Lock, ReadView, Txn, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
 
 _dispatch = Session.dispatch
@@ -62,6 +65,19 @@ async def _each_row_unlocked(
     """Break rule D7: CREATE INDEX reads the table at a snapshot, without locks, and can miss concurrent writes."""
     async for batch in scan_each(c.kv.snapshot(), codec.primary.spans):
         await fn([codec.decode(value) for _, value in batch])
+
+
+async def _each_row_of_first_span(
+    c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Awaitable[None]], view: ReadView | None = None
+) -> None:
+    """Break rule N3: a table in a group seems to have only the rows of its first bucket."""
+    async for batch in scan_each(view or c.txn, codec.primary.spans[:1]):
+        await fn([codec.decode(value) for _, value in batch])
+
+
+def _ids_without_skipping(key: bytes) -> tuple[int, int, int] | None:
+    """Break rule N4: a key in a group seems to belong to an index of a table that has the group's id."""
+    return decode_table_prefix(key.replace(encode_int(GROUP_INDEX_ID), encode_int(GROUP_INDEX_ID + 1), 1))
 
 
 async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
@@ -112,6 +128,9 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
     "D11": [Variant(Block, "must_lock_reads", lambda self, plan: False)],
     "D11-parent": [Variant(Block, "is_uncommitted", lambda self, table, foreign_key: False)],
+    "N2": [Variant(bounds, "group_bucket", lambda value, count: group_bucket(f"{value} ", count))],
+    "N3": [Variant(backfill, "each_row", _each_row_of_first_span)],
+    "N4": [Variant(sorting, "decode_table_prefix", _ids_without_skipping)],
     "H2": [Variant(BucketMerge, "_horizon", lambda self: None)],
     "K8": [Variant(LockRows, "_choose", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],

@@ -7,6 +7,7 @@
   paused or isolated gateway.
 - It repeats historical reads during garbage collection (`txndb.sim.operators.pastreader`).
 - It exercises COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`).
+- It moves tables into a group and out of it (`txndb.sim.operators.colocation`).
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
 
@@ -28,6 +29,7 @@ from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
+from txndb.sim.operators.colocation import Colocator
 from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
@@ -37,7 +39,7 @@ from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
 from txndb.sim.operators.streams.consumer import StreamActor
 from txndb.sim.operators.subscriber import Subscriber
-from txndb.sim.options import FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, SUBSCRIPTION, WorldOptions
+from txndb.sim.options import COLOCATE, FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, SUBSCRIPTION, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -47,6 +49,7 @@ STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
 SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
+COLOCATION_CLIENT = 55_000
 """The client numbers that the operator's actions use."""
 
 
@@ -76,6 +79,7 @@ class Operator:
         self._hosts = hosts
         self._options = options
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
+        self._colocator = Colocator(client, COLOCATION_CLIENT, trace, problem)
         self._schedule = schedule
         self._trace = trace
         self._workload = workload
@@ -98,6 +102,7 @@ class Operator:
             "upgrade": self._upgrade,
             JOB: self._jobs.act,
             SHARD: self._sharder.act,
+            COLOCATE: self._colocator.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
@@ -117,6 +122,8 @@ class Operator:
             await self._stream.set_up(client)
         if self._options.subscribes:
             await self._subscriber.set_up()
+        if COLOCATE in self._options.database_kinds:
+            await self._colocator.set_up(client, derive(self._options.seed, "colocation"))
 
     async def run(self) -> None:
         """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still

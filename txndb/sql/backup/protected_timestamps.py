@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.encoding.keys import decode_table_prefix, prefix_end
+from txndb.encoding.keys import decode_group_prefix, decode_table_prefix, prefix_end
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.store import HOLDS
 from txndb.txn.api import KV, Txn
@@ -35,7 +35,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
         return bool(self.job_id) or self.at >= expired_below
 
     def covers(self, start: bytes, end: bytes) -> bool:
-        """Whether the span may contain protected versions."""
+        """Whether the span may contain protected versions. Its bounds do not name the tables in a group (N4)."""
+        if decode_group_prefix(start) is not None or decode_group_prefix(end) is not None:
+            return True
         first = decode_table_prefix(start)
         last = decode_table_prefix(end)
         return first is None or last is None or first[0] != last[0] or first[0] not in self.spared

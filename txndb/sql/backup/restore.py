@@ -63,6 +63,7 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True):
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:
     """Map the indexes of the selected tables to their new ids."""
     tables = [one for one in selection.made.values() if isinstance(one, TableDesc)]
+    ids = {**ids, **selection.standing}
     return {old: renumbered(old, lambda i: ids.get(i, i)) for table in tables for old in table.locations}
 
 

@@ -1,11 +1,13 @@
 """Decides which objects of a backup RESTORE creates, and for which ones it uses an existing object instead.
 
 Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
-sequence that a table needs is created unless one of that name exists. Roles are matched by name.
+sequence that a table needs is created unless one of that name exists. Roles and tablespaces are matched by
+name.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,6 +27,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
     ViewDesc,
     plain_role,
@@ -50,8 +53,9 @@ class Selection:
         self.changed: list[Descriptor] = []
         """The existing descriptors that the restore changes."""
 
-    def add_roles(self) -> None:
-        """Add the roles that the cluster lacks, and restore the settings of the others."""
+    def add_shared_objects(self) -> None:
+        """Add the roles and tablespaces that the cluster lacks, and restore the settings of the other roles."""
+        self._add_tablespaces(self._source.tablespaces())
         for role in self._source.roles():
             if (own := self._here.role(role.name)) is None:
                 self.made[role.id] = role
@@ -72,6 +76,24 @@ class Selection:
         for one in list(self.made.values()):
             renumbered(one, add)
 
+    def _add_tablespaces(self, needed: Iterable[Descriptor]) -> None:
+        """Add the tablespaces among `needed`, and those of the tables among them, unless the cluster has them."""
+        for one in needed:
+            found = self._source.by_id(one.group.id) if isinstance(one, TableDesc) and one.group else one
+            if not isinstance(found, TablespaceDesc):
+                continue
+            own = self._here.tablespace(found.name)
+            if own is None:
+                self.made[found.id] = found
+            elif own.bucket_count == found.bucket_count:
+                self.standing[found.id] = own.id
+            else:
+                raise sql_error(
+                    SqlState.DUPLICATE_OBJECT,
+                    f'tablespace "{found.name}" has {own.bucket_count} buckets, but {found.bucket_count} in the backup',
+                    hint="Rename the existing tablespace first. RESTORE then creates the one in the backup.",
+                )
+
     def add_database(self, database: DatabaseDesc, name: str) -> None:
         own = self._here.database(name)
         if own is not None:
@@ -89,6 +111,7 @@ class Selection:
                     self.standing[restored.id] = one.id
         self.made[database.id] = replace(database, name=name)
         self.made |= {one.id: _as_restored(one) for one in self._source.contents(database.id)}
+        self._add_tablespaces(self._source.tables(database.id))
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """Add tables, which all belong to one database."""
@@ -102,6 +125,7 @@ class Selection:
                 hint="Restore into a database with the same locale, or use pg_dump.",
             )
         self.standing[tables[0].database_id] = into.id
+        self._add_tablespaces(tables)
         chosen = {table.id for table in tables}
         for table in tables:
             for parent_id in sorted({*table.parent_ids} - chosen):

@@ -1,14 +1,16 @@
-"""The keys at which hash-sharded indexes are split into ranges."""
+"""The keys at which hash-sharded indexes and groups are split into ranges (rules H3 and N6)."""
 
 from __future__ import annotations
 
-from txndb.encoding.keys import bucket_prefixes
-from txndb.sql.catalog.descriptors import Descriptor, TableDesc
+from functools import lru_cache
+
+from txndb.encoding.keys import bucket_prefixes, group_prefix, table_prefix
+from txndb.sql.catalog.descriptors import Descriptor, Group, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 
 
 def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
-    """Return the keys at which a table's hash-sharded indexes should be split, which are the first key of each bucket.
+    """Return the keys at which a table's hash-sharded indexes and its group should be split.
 
     The list is empty for a partitioned table, which stores nothing, and for a temporary table, which has only one
     writer.
@@ -16,22 +18,29 @@ def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
     if not isinstance(table, TableDesc) or table.strategy:
         return []
     sharded = [index for index in table.all_indexes if index.buckets]
-    if not sharded or catalog.is_temporary(table):
+    if not (sharded or table.group) or catalog.is_temporary(table):
         return []
-    starts = []
+    starts = [] if table.group is None else list(group_boundaries(table.group))
     for index in sharded:
-        for prefix in table.location_of(index).prefixes:
-            # The first bucket's range begins where the index does.
-            starts += [prefix, *bucket_prefixes(prefix, index.buckets)[1:]]
+        (prefix,) = table.location_of(index).prefixes
+        starts += _first_keys(prefix, index.buckets)
     return starts
 
 
+@lru_cache(maxsize=64)
+def group_boundaries(group: Group) -> tuple[bytes, ...]:
+    """Return the first key of each bucket of a group, and then the key at which other tables' keys begin again."""
+    return *_first_keys(group_prefix(group.id), group.bucket_count), table_prefix(group.id + 1)
+
+
+def _first_keys(prefix: bytes, bucket_count: int) -> list[bytes]:
+    return [prefix, *bucket_prefixes(prefix, bucket_count)[1:]]
+
+
 def new_bucket_starts(before: Catalog, after: Catalog) -> list[bytes]:
-    """Return, sorted, the first keys of the hash-sharded index buckets that are in catalog `after` but not
-    in `before`.
-    """
+    """Return, sorted, the keys at which a table must be split in the catalog `after`, but not in `before`."""
     added = (
         set(bucket_starts(after, now)) - set(bucket_starts(before, was))
         for was, now in after.changes_since(before)
     )
-    return sorted(key for keys in added for key in keys)
+    return sorted({key for keys in added for key in keys})

@@ -60,6 +60,8 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
     columns: tuple[CopiedColumn, ...]
     rows: float = 0.0
     """The estimated number of rows, used to show the progress of a build."""
+    group: tuple[int, int] = (0, 0)
+    """The id and the number of buckets of the group that the rows are in."""
 
     @property
     def name(self) -> str:
@@ -74,7 +76,7 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def spans(self) -> tuple[tuple[bytes, bytes], ...]:
-        return IndexLocation(self.table_id, self.index_id).spans
+        return IndexLocation(self.table_id, self.index_id, *self.group).spans
 
 
 def copied_table(table: TableDesc, rows: float) -> CopiedTable:
@@ -88,7 +90,10 @@ def copied_table(table: TableDesc, rows: float) -> CopiedTable:
             missing = None if column.missing is None else types.parse_text(type_, column.missing)
             missing = str(missing) if type_.kind == ValueKind.DECIMAL and missing is not None else missing
             columns.append(CopiedColumn(column.position, type_.kind, stored, missing))
-    return CopiedTable(table.id, table.primary.id, tuple(columns), rows)
+    stored_at = table.row_location
+    return CopiedTable(
+        table.id, table.primary.id, tuple(columns), rows, (stored_at.group_id, stored_at.bucket_count)
+    )
 
 
 def columnar_option(table: TableDesc) -> str:

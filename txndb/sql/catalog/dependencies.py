@@ -28,6 +28,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
     ViewDesc,
 )
@@ -216,7 +217,7 @@ def _of_publication(publication: PublicationDesc) -> Iterator[Edge]:
 def edges_of(found: Descriptor) -> Iterator[Edge]:
     """Yield the dependencies of an object and of its parts, such as columns and indexes, on other objects and parts.
 
-    Its dependencies on its schema, database and owner are left out.
+    Its dependencies on its schema, database, tablespace and owner are left out.
     """
     whole = Address(found.id)
     match found:
@@ -251,6 +252,7 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
             | ExtensionDesc()
             | CollationDesc()
             | SubscriptionDesc()
+            | TablespaceDesc()
         ):
             pass
         case _:

@@ -15,8 +15,8 @@ Invariants:
 
 4. An index expression or predicate is a hidden generated column. Such virtual columns come after all stored ones.
 
-5. An index's entries are stored under (table id, index id). A rewrite gives the index a new id, and ids are never
-   reused.
+5. The place of an index's entries (`TableDesc.location_of`) never changes. A rewrite gives the index a new id, and ids
+   are never reused.
 
 6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.compat`).
 """
@@ -31,13 +31,25 @@ from typing import Any, ClassVar, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from txndb.encoding.keys import TRANSIENT_INDEX_ID, prefix_end, table_prefix
+from txndb.encoding.keys import TRANSIENT_INDEX_ID, Sharding, prefix_end, table_prefix
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.core import INT8, ROW_TYPES, USER_TYPE_OWNERS, USER_TYPES, SqlType, type_by_oid
+from txndb.sql.types.core import (
+    INT2,
+    INT4,
+    INT8,
+    ROW_TYPES,
+    TEXT,
+    USER_TYPE_OWNERS,
+    USER_TYPES,
+    UUID,
+    VARCHAR,
+    SqlType,
+    type_by_oid,
+)
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
 
 FIRST_USER_ID: Final = 16384
@@ -258,10 +270,6 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     rejected_fingerprints: tuple[str, ...] = ()
     """The fingerprints of the ICU libraries that were found to generate different sort keys from the stored ones."""
 
-    def spans_buckets(self, known: int) -> bool:
-        """Whether a look-up on this many leading index columns has to search all hash buckets."""
-        return self.buckets > 0 and known < len(self.columns)
-
     @property
     def classes(self) -> list[OperatorClass]:
         return [CLASSES[self.method, name] for name in self.opclasses]
@@ -441,6 +449,16 @@ class _InSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
 
 
+class Group(msgspec.Struct, frozen=True):
+    """A table's copy of its tablespace's id and number of buckets. The number cannot change while a table is in it."""
+
+    id: int
+    bucket_count: int
+
+
+GROUP_KEY_OIDS: Final = frozenset(one.oid for one in (INT2, INT4, INT8, UUID, TEXT, VARCHAR))
+
+
 class TableDesc(_InSchema, frozen=True, tag="table"):
     """A table with its indexes and constraints. `columns` omits dropped columns, and is sorted by position."""
 
@@ -483,6 +501,8 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     has_lost_data: bool = False
     """Whether the table had keys in a range that lost every replica. It may then be neither read nor written, because
     it would seem smaller. Since cluster version 11."""
+    group: Group | None = None
+    """The tablespace that the table is in. Since cluster version 15."""
 
     def refuse_lost_data(self) -> None:
         """Raise XX001 if the table has lost data."""
@@ -507,7 +527,35 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
 
     def location_of(self, index: IndexDesc) -> IndexLocation:
         """Return where the entries of one of the table's indexes are stored."""
+        if self.group is not None and self.is_colocated(index):
+            return IndexLocation(self.id, index.id, self.group.id, self.group.bucket_count)
         return IndexLocation(self.id, index.id)
+
+    @property
+    def has_group_key(self) -> bool:
+        """Whether the table has a primary key whose first column can choose a bucket of a group (rule N2)."""
+        if not self.has_primary_key or self.primary.buckets:
+            return False
+        column = self.column_at(self.primary.columns[0])
+        return column.type_oid in GROUP_KEY_OIDS and not column_type(column).is_nondeterministic
+
+    def is_colocated(self, index: IndexDesc) -> bool:
+        """Whether an index is stored in the table's group (rules N1 and N5)."""
+        if self.group is None or index.columns[0] != self.primary.columns[0]:
+            return False
+        is_plain = index.method == "btree" and not (index.buckets or index.opclasses or index.operators)
+        return is_plain and self.has_group_key
+
+    def sharding_of(self, index: IndexDesc) -> Sharding | None:
+        """Return into how many buckets an index is divided and by how many columns, or None if it is not divided."""
+        if self.group is not None and self.is_colocated(index):
+            return Sharding(self.group.bucket_count, 1)
+        return Sharding(index.buckets, len(index.columns)) if index.buckets else None
+
+    def buckets_searched(self, index: IndexDesc, known: int) -> int:
+        """Return how many buckets a look-up on this many leading columns of an index has to search."""
+        sharding = self.sharding_of(index)
+        return sharding.buckets if sharding is not None and known < sharding.columns else 1
 
     @property
     def row_location(self) -> IndexLocation:
@@ -525,9 +573,10 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
 
     @property
     def key_spans(self) -> list[tuple[bytes, bytes]]:
-        """Disjoint spans that contain all keys of the table's indexes, and no key of another table."""
+        """Sorted, disjoint spans that contain all keys of the table's indexes, and no key of another table."""
         own = table_prefix(self.id)
-        return [(own, prefix_end(own))]
+        in_group = (span for index in self.locations if index.group_id for span in index.spans)
+        return sorted([(own, prefix_end(own)), *in_group])
 
     @property
     def named_indexes(self) -> tuple[IndexDesc, ...]:
@@ -788,6 +837,22 @@ class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
     acl: Acl | None = None
 
 
+class TablespaceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="tablespace"):
+    """A group of co-located tables (rule N1). It belongs to the whole cluster."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("tablespace", "pg_tablespace", "C")
+    id: int
+    name: str
+    bucket_count: int
+    owner_id: int = ROOT_ROLE_ID
+    comment: str = ""
+    acl: Acl | None = None
+
+    @property
+    def group(self) -> Group:
+        return Group(self.id, self.bucket_count)
+
+
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
     """A membership in a role, stored in the member's descriptor."""
 
@@ -970,7 +1035,7 @@ SchemaObject = (
     | PublicationDesc
     | SubscriptionDesc
 )
-Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc
+Descriptor = SchemaObject | DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)
 _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(

@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SubscriptionDesc,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
 )
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
@@ -37,7 +38,7 @@ LookupKey = int | str | tuple[int, int, str]
 SUBSCRIPTIONS: Final = "*subscriptions"
 """The look-up key for listing the subscriptions of all databases."""
 SHARED_OBJECTS: Final = "*"
-"""The look-up key for listing all databases, schemas or roles."""
+"""The look-up key for listing all databases, schemas, roles or tablespaces."""
 
 
 def relations_of(database_id: int) -> str:
@@ -159,6 +160,8 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, schema_named(found.database_id, found.name)]
         case RoleDesc():
             return [found.id, named("role", found.name)]
+        case TablespaceDesc():
+            return [found.id, named("tablespace", found.name)]
         case FunctionDesc():
             return [found.id, functions_named(found.database_id, found.schema_id, found.name)]
         case ExtensionDesc():
@@ -181,7 +184,7 @@ def list_key(found: Descriptor) -> str:
     """Return the look-up key for listing all objects of this one's group: a database's contents, or the cluster-wide
     objects.
     """
-    if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
+    if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc):
         return SHARED_OBJECTS
     return relations_of(found.database_id)
 
@@ -190,13 +193,15 @@ def dependency_keys(found: Descriptor) -> set[str]:
     """Return the look-up keys under which this object is listed as a dependent of other objects."""
     targets = {*referenced_ids(found), *referenced_roles(found), getattr(found, "database_id", 0)}
     keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
-    if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
+    if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc | TablespaceDesc):
         keys |= {
             members_of(found.database_id, one)
             for one in (found.schema_id, *targets & EXTENSIONS_BY_ID.keys())
         }
     if isinstance(found, TableDesc):
         keys.update(referrers_of(key.table_id) for key in found.foreign_keys)
+        if found.group is not None:
+            keys.add(dependents_of(found.group.id))
     if isinstance(found, TableDesc | TypeDesc):
         keys.update(map(columns_of_type, row_types_in(found.columns)))
     return keys

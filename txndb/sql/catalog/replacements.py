@@ -39,14 +39,21 @@ class Rewrite(msgspec.Struct, frozen=True, array_like=True, tag=2):
     new_index_id: int
     encoded_layout: bytes
     encoded_types: tuple[bytes, ...] = ()
+    new_group: tuple[int, int] = (0, 0)
+    """The id and the number of buckets of the group that the new index is in."""
 
     @classmethod
     def of(cls, catalog: Catalog, layout: TableDesc, new: IndexLocation) -> Rewrite:
         types = {found.id: found for found in _types_of(catalog, layout.columns)}
-        return cls(new.index_id, encode_descriptor(layout), tuple(map(encode_descriptor, types.values())))
+        return cls(
+            new.index_id,
+            encode_descriptor(layout),
+            tuple(map(encode_descriptor, types.values())),
+            (new.group_id, new.bucket_count),
+        )
 
     def new_location(self, table_id: int) -> IndexLocation:
-        return IndexLocation(table_id, self.new_index_id)
+        return IndexLocation(table_id, self.new_index_id, *self.new_group)
 
     @property
     def types(self) -> list[Descriptor]:

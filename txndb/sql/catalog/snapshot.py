@@ -36,6 +36,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
     ViewDesc,
 )
@@ -251,6 +252,10 @@ class Catalog:
         """Return the role of that name."""
         return next(iter(self._find(named("role", name))), _BUILT_IN_ROLES.get(name))
 
+    def tablespace(self, name: str) -> TablespaceDesc | None:
+        """Return the user's tablespace of that name."""
+        return next(iter(self._find(named("tablespace", name))), None)
+
     def relation(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> Relation | None:
         """Return the table, sequence or view of that name."""
         for found in reversed(self._find((database_id, schema_id, name))):
@@ -371,7 +376,8 @@ class Catalog:
     def dependents(self, object_id: int) -> list[Descriptor]:
         """Return the objects that depend on the object `object_id`, sorted by id.
 
-        For a role, these are the objects that mention it (`referenced_roles`). For a database, they are its contents.
+        For a role, these are the objects that mention it (`referenced_roles`). For a database, they are its contents,
+        and for a tablespace its tables.
         For a schema, use `in_schema` instead. For other objects, see `referenced_ids`.
 
         The caller's transaction then conflicts with DDL that adds a dependent, or that changes or drops one (rule D10).
@@ -448,6 +454,9 @@ class Catalog:
 
     def roles(self) -> list[RoleDesc]:
         return self._list(SHARED_OBJECTS, RoleDesc)
+
+    def tablespaces(self) -> list[TablespaceDesc]:
+        return self._list(SHARED_OBJECTS, TablespaceDesc)
 
     def schemas(self, database_id: int) -> list[SchemaDesc]:
         wanted = (database_id,) if self._lacks_public(database_id) else (0, database_id)

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from typing import Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, SEQUENCES
 from txndb.encoding.locations import IndexLocation
@@ -90,7 +91,8 @@ def sequence_key(sequence_id: int) -> bytes:
 
 def garbage_key(index: IndexLocation) -> bytes:
     """Return the key that marks an index's data as garbage, which no descriptor references any more."""
-    return _GARBAGE + index.table_id.to_bytes(8, "big") + index.index_id.to_bytes(8, "big")
+    numbers = astuple(index) if index.group_id else (index.table_id, index.index_id)
+    return _GARBAGE + b"".join(number.to_bytes(8, "big") for number in numbers)
 
 
 def garbage_span() -> tuple[bytes, bytes]:
@@ -100,7 +102,7 @@ def garbage_span() -> tuple[bytes, bytes]:
 def parse_garbage_key(key: bytes) -> IndexLocation:
     """Return the index that a garbage key names."""
     rest = key[len(_GARBAGE) :]
-    return IndexLocation(int.from_bytes(rest[:8], "big"), int.from_bytes(rest[8:16], "big"))
+    return IndexLocation(*(int.from_bytes(rest[at : at + 8], "big") for at in range(0, len(rest), 8)))
 
 
 def encode_counter(value: int) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.catalog.tablespaces import find_tablespace, tablespace_name
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
@@ -18,22 +19,31 @@ from txndb.sql.session.session import Session
 async def configure_zone(
     session: Session, node: ConfigureZone, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
-    """Run `ALTER TABLE ... CONFIGURE ZONE` or `ALTER RANGE DEFAULT CONFIGURE ZONE`."""
+    """Run CONFIGURE ZONE for a table, a tablespace or the default."""
     _before_change(session, block, "CONFIGURE ZONE")
     options = dict(node.options)
     table_id = 0
     if len(options) < len(node.options):
         raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=node.pos)
-    if node.table is not None:
-        with reading(session.services, block) as used:
-            catalog = await used.tracking_catalog()
+    with reading(session.services, block) as used:
+        catalog = await used.tracking_catalog()
+    if node.tablespace is not None:
+        table_id = find_tablespace(catalog, node.tablespace).id
+    elif node.table is not None:
         try:
-            table_id = find_table(catalog, session.context.info, node.table).id
+            table = find_table(catalog, session.context.info, node.table)
         except SqlError as error:
             if not node.if_exists or error.code != SqlState.UNDEFINED_TABLE:
                 raise
             session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, f"{error.message}, skipping")
             return Result("CONFIGURE ZONE")
+        table_id = table.id
+        if options and (tablespace := tablespace_name(catalog, table)):
+            message = (
+                f'this zone covers only the keys of table "{table.name}" outside tablespace "{tablespace}"'
+            )
+            hint = "Use ALTER TABLESPACE ... CONFIGURE ZONE for the others."
+            session.notice("WARNING", SqlState.WARNING, message, hint)
     if warning := await session.services.admin.control.configure_zone(table_id, options):
         session.notice("WARNING", SqlState.WARNING, warning)
     return Result("CONFIGURE ZONE")

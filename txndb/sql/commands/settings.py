@@ -15,13 +15,14 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, text_columns
 from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block
+from txndb.sql.session.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
@@ -55,6 +56,10 @@ async def set_setting(
 
 
 async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
+    if name.lower() == "default_tablespace" and value and value not in BUILT_IN_TABLESPACES:
+        with reading(session.services, block) as used:
+            if (await used.tracking_catalog()).tablespace(value) is None:
+                raise SETTINGS["default_tablespace"].invalid(value)
     async with session.context.using_newest_catalog(block) if name.lower() in GUARDED else nullcontext():
         session.context.settings.set_for(name, value, local=local)
     warn_if_misleading(name, value, session.context.locks.warn)

@@ -11,6 +11,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
 from txndb.sql.ddl import alter_options, columns, constraints
+from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.columns import refuse_nulls, with_column, with_free
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
@@ -18,7 +19,7 @@ from txndb.sql.ddl.index_columns import expression_name
 from txndb.sql.ddl.indexes import reshard
 from txndb.sql.ddl.lookup import column_of, maybe_table
 from txndb.sql.ddl.lost_data import accept_data_loss
-from txndb.sql.ddl.options import check_tablespace, with_parameters
+from txndb.sql.ddl.options import with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
@@ -39,7 +40,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
         return "ALTER INDEX"
     for action in node.actions:
         if isinstance(action, ast.SetOptions):
-            check_tablespace(action.tablespace)
+            named_group(c, action.tablespace)
     if isinstance(node.actions[0], ast.RenameTable | ast.SetOptions) and await _alter_index(c, node):
         return f"ALTER {node.kind}"
     table = maybe_table(c.catalog, c.info, replace(node.table, pos=0))

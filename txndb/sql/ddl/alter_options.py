@@ -7,12 +7,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.ddl.colocation import check_group_key, named_group
 from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.indexes import rebuild_table
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import record, with_column_storage, with_parameters, with_persistence
 from txndb.sql.parse import ast
@@ -21,9 +25,25 @@ _STATISTICS_MAX: Final = 10_000
 
 
 async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -> TableDesc:
+    if action.tablespace is not None:
+        return await _set_tablespace(c, table, action.tablespace)
     if action.column is None:
         return with_parameters(c, table, action)
     return with_column(table, with_parameters(c, column_of(table, action.column), action))
+
+
+async def _set_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
+    """Move a table into a group or out of one. As in PostgreSQL, the partitions of a table stay where they are."""
+    moved = replace(table, group=named_group(c, tablespace))
+    if moved.group == table.group:
+        return table
+    if moved.group is not None:
+        check_group_key(moved)
+    if moved.locations == table.locations or table.strategy:
+        return moved
+    with c.maintaining(table):
+        await rebuild_table(c, table, moved)
+    return c.current(table)
 
 
 async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetColumnProperty) -> TableDesc:

@@ -14,6 +14,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from txndb.encoding.locations import IndexLocation
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
@@ -211,8 +212,14 @@ class DdlContext:
 
     def discard(self, table: TableDesc, *indexes: IndexDesc) -> None:
         """Schedule the data of dropped or replaced indexes for garbage collection."""
+        # The caller's descriptors may already have a change that moves an index.
+        stored = self.catalog.descriptors.get(table.id)
+        known = {one.index_id: one for one in stored.locations} if isinstance(stored, TableDesc) else {}
         for index in indexes:
-            self.txn.put(garbage_key(table.location_of(index)), b"\x01")
+            self.discard_keys(known.get(index.id) or table.location_of(index))
+
+    def discard_keys(self, location: IndexLocation) -> None:
+        self.txn.put(garbage_key(location), b"\x01")
 
     def note(self, message: str, code: str = SqlState.SUCCESSFUL_COMPLETION, *, detail: str = "") -> None:
         self.notices.append(DdlNotice("NOTICE", code, message, detail))

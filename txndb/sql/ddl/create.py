@@ -31,6 +31,7 @@ from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.collations import named_collation, with_collation
+from txndb.sql.ddl.colocation import in_first_tablespace, interleaved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
@@ -177,7 +178,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     if node.if_not_exists and not c.check_name_free(schema_id, name, True):
         return "CREATE TABLE"
     sources = [(like, _like_source(c, like.table)) for like in node.likes]
-    wanted = 2 + len(node.columns) * 3 + len(node.constraints)
+    wanted = 2 + len(node.columns) * 3 + len(node.constraints) + (node.interleave is not None)
     wanted += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
     first = await c.new_ids(wanted)
     table = _TableBuilder(c, name, schema_id, iter(range(first, first + wanted)))
@@ -210,6 +211,13 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         made = partitioned(c, made, node.partition_by)
     if node.storage != ast.Storage():
         c.apply([made := with_storage(c, made, node.storage)])
+    if node.interleave is None:
+        placed = in_first_tablespace(c, made, node.storage.tablespace, parents if node.bound else ())
+    else:
+        placed, key = interleaved(c, made, node)
+        table.foreign_keys.append(key)
+    if placed != made:
+        c.apply([made := placed])
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, next(table.ids), empty=True)

@@ -12,8 +12,9 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.without_effect import warning
+from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.options import check_tablespace, given_options, record
+from txndb.sql.ddl.options import given_options, record
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
@@ -48,7 +49,9 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "copying a template database is not supported", hint=hint
         )
-    check_tablespace(given.get("tablespace"))
+    if named_group(c, given.get("tablespace")) is not None:
+        hint = f"Run ALTER DATABASE {node.name} SET default_tablespace afterwards."
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "a database cannot be placed in a group", hint=hint)
     for name, choices in _CHOICES.items():
         if given.get(name, choices[0]).lower() not in choices:
             raise sql_error(

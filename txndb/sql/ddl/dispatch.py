@@ -25,12 +25,14 @@ from txndb.sql.ddl import (
     roles,
     schemas,
     sequences,
+    tablespaces,
     types,
     views,
 )
 from txndb.sql.ddl.acl import grants, owned, policies
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
+from txndb.sql.ddl.colocation import check_colocated_tables
 from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
@@ -73,7 +75,12 @@ from txndb.sql.parse.ast.routines import (
     DropRoutine,
     DropTrigger,
 )
-from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
+from txndb.sql.parse.ast.statements import (
+    AlterTablespace,
+    CreateCollation,
+    CreateTablespace,
+    RefreshCollation,
+)
 
 S = TypeVar("S", bound=ast.Statement)
 
@@ -122,6 +129,8 @@ STATEMENTS: Final = _by_syntax(
         ast.CreateDatabase, databases.create_database, "CREATE DATABASE", check=privileges.check_createdb
     ),
     DdlStatement(ast.AlterDatabase, databases.alter_database, "ALTER DATABASE"),
+    DdlStatement(CreateTablespace, tablespaces.create_tablespace, "CREATE TABLESPACE"),
+    DdlStatement(AlterTablespace, tablespaces.alter_tablespace, "ALTER TABLESPACE"),
     DdlStatement(ast.Drop, drop.drop, "DROP"),
     DdlStatement(ast.Truncate, drop.truncate, "TRUNCATE TABLE"),
     DdlStatement(ast.AlterTable, alter_relation, "ALTER TABLE", check=_owner_of(ObjectKind.TABLE, "table")),
@@ -194,6 +203,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     sync_composite_fields(c, before)
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
+    check_colocated_tables(c, before)
     collations.record_collation_versions(c, before)
     store_changes(c, before)
 

@@ -25,6 +25,7 @@ from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
+from txndb.sql.ddl.tablespaces import drop_tablespace
 from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
@@ -76,6 +77,8 @@ async def drop(c: DdlContext, node: ast.Drop) -> str:
         must_own(c, node.kind, name, or_its_schema=True)
         if node.kind == ObjectKind.DATABASE:
             await _drop_database(c, name, node)
+        elif node.kind == ObjectKind.TABLESPACE:
+            drop_tablespace(c, name.name, if_exists=node.if_exists)
         elif (address := _address(c, node, name)) is not None:
             addresses.append(address)
     await drop_objects(c, addresses, cascade=node.cascade)

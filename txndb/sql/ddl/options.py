@@ -1,4 +1,4 @@
-"""Options of tables, indexes and columns, such as `fillfactor` and TABLESPACE.
+"""Options of tables, indexes and columns, such as `fillfactor`.
 
 They are validated as in PostgreSQL, and recorded so that the system catalogs can show them. Few have any other effect.
 """
@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     recorded,
 )
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
+from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
@@ -92,18 +93,12 @@ def _check_may_shard(c: DdlContext, index: IndexDesc) -> None:
     c.needs("hash-sharded indexes", version=Since.HASH_SHARDING)
 
 
-def check_tablespace(name: str | None) -> None:
-    if name == "pg_global":
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, "only shared relations can be placed in pg_global tablespace"
-        )
-    if name not in (None, "pg_default"):
-        raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
-
-
 def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
-    """Apply the USING, WITH and TABLESPACE clauses of a new table or index."""
-    check_tablespace(storage.tablespace)
+    """Apply the USING and WITH clauses of a new table or index, and check its TABLESPACE clause.
+
+    An index's place follows from its columns, whatever that clause says (rule N8).
+    """
+    named_group(c, storage.tablespace)
     if storage.method and isinstance(desc, TableDesc) and desc.strategy:
         raise FeatureNotSupportedError("a partitioned table cannot have a table access method")
     if storage.method in (*INDEX_METHODS, "spgist"):

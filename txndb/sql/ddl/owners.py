@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
+    TablespaceDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
@@ -45,9 +46,9 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
         _check_publication_owner(c, found, new_owner)
     elif isinstance(found, SubscriptionDesc):
         may.of(new_owner.id).must_be_superuser("own a subscription")
-    elif not isinstance(found, DatabaseDesc):
+    elif not isinstance(found, DatabaseDesc | TablespaceDesc):
         must_create_in(c, found.schema_id, new_owner.id)
-    elif not may.has_attribute("createdb"):
+    elif isinstance(found, DatabaseDesc) and not may.has_attribute("createdb"):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to change owner of database")
     if isinstance(found, SequenceDesc) and found.owner_table_id:
         detail = "It belongs to a table, and always has the same owner as the table."

@@ -42,6 +42,8 @@ def _no_relation(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Owned | Non
             return c.catalog.schema(name.name, here)
         case ObjectKind.DATABASE:
             return c.catalog.database(name.name)
+        case ObjectKind.TABLESPACE:
+            return c.catalog.tablespace(name.name)
         case ObjectKind.EXTENSION:
             return c.catalog.extension(here, name.name)
         case ObjectKind.COLLATION:
@@ -60,6 +62,7 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
     if kind in (
         ObjectKind.SCHEMA,
         ObjectKind.DATABASE,
+        ObjectKind.TABLESPACE,
         ObjectKind.EXTENSION,
         ObjectKind.TYPE,
         ObjectKind.DOMAIN,

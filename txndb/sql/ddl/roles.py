@@ -23,6 +23,7 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Membership,
     RoleDesc,
+    TablespaceDesc,
     plain_role,
 )
 from txndb.sql.ddl.context import DdlContext
@@ -180,7 +181,8 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
     reasons = []
     for found in dependents:
         if not isinstance(found, RoleDesc):
-            database = c.catalog.descriptors[getattr(found, "database_id", found.id)]
+            home_id = c.info.database_id if isinstance(found, TablespaceDesc) else found.id
+            database = c.catalog.descriptors[getattr(found, "database_id", home_id)]
             elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
             reasons += [elsewhere or str(one) for one in role_dependencies(found) if one.role_id == role.id]
     if reasons:

@@ -18,6 +18,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.catalog.tablespaces import find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
@@ -27,6 +28,7 @@ from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
+from txndb.sql.ddl.tablespaces import rename_tablespace
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -88,6 +90,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         ObjectKind.COLLATION: rename_collation,
         ObjectKind.PUBLICATION: rename_publication,
         ObjectKind.SUBSCRIPTION: rename_subscription,
+        ObjectKind.TABLESPACE: rename_tablespace,
         ObjectKind.TYPE: _rename_type,
         ObjectKind.DOMAIN: _rename_type,
     }
@@ -150,6 +153,8 @@ def find_owned(c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bo
     """Find an object that has an owner, other than a routine. The kind TABLE matches every relation."""
     if kind == ObjectKind.DATABASE:
         return c.find_database(name.name)
+    if kind == ObjectKind.TABLESPACE:
+        return find_tablespace(c.catalog, name.name)
     if kind == ObjectKind.SCHEMA:
         return c.find_schema(name.name)
     if kind == ObjectKind.COLLATION:

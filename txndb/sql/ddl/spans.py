@@ -9,6 +9,7 @@ from txndb.encoding.keys import (
     KEY_MIN,
     TABLES,
     decode_element,
+    decode_group_prefix,
     decode_table_prefix,
     encode_int,
 )
@@ -19,7 +20,7 @@ from txndb.sql import types
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, TablespaceDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import find_table, place_of
@@ -78,8 +79,11 @@ def split_keys(
                 for e, p in zip(row, index.columns, strict=False)
             ]
             values = row_tuple(Codegen({}, len(x.params)), bound)((), x.params, x.env)
-            elements = index.leading_encoder(len(row))(values)
-            keys += [prefix + elements for prefix in index.prefixes]
+            if index.location.group_id:
+                keys.append(index.encoder(len(row))(values))
+            else:
+                elements = index.leading_encoder(len(row))(values)
+                keys += [prefix + elements for prefix in index.prefixes]
     return keys
 
 
@@ -93,16 +97,27 @@ def _value_text(catalog: Catalog, type_: SqlType, value: Datum) -> str:
 
 
 def key_text(catalog: Catalog, key: bytes) -> str | None:
-    """Format a range boundary as `/table/index/values`. Return None for the ends of the key space, and for the key at
-    which the tables begin.
+    """Format a range boundary as `/table/index/values`, after `/tablespace/bucket` in a group.
+
+    Return None for the ends of the key space, and for the key at which the tables begin.
     """
+    group = decode_group_prefix(key)
+    if group is None:
+        return _index_key_text(catalog, key)
+    group_id, bucket = group
+    found = catalog.by_id(group_id)
+    rest = _index_key_text(catalog, key) if decode_table_prefix(key) else ""
+    return f"/{group_id if found is None else found.name}/bucket {bucket}{rest}"
+
+
+def _index_key_text(catalog: Catalog, key: bytes) -> str | None:
     # A zone boundary is the start of a table, and names no index.
     place = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
     if place is None:
         return None if key in (KEY_MIN, TABLES, KEY_MAX) else key.hex()
     table_id, index_id, at = place
     found = catalog.by_id(table_id)
-    name = found.name if isinstance(found, TableDesc) else str(table_id)
+    name = found.name if isinstance(found, TableDesc | TablespaceDesc) else str(table_id)
     if at > len(key):
         return f"/{name}"
     parts = [name, str(index_id)]

@@ -16,6 +16,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, colum
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.collations import column_for
+from txndb.sql.ddl.colocation import in_first_tablespace
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_query
 from txndb.sql.ddl.options import with_persistence, with_storage
@@ -167,6 +168,7 @@ async def _make(
     place = c.info.database_id, schema_id, name.name
     made = c.owned(TableDesc(first, *place, (*columns, rowid), len(columns) + 1, primary, False))
     made = with_storage(c, with_persistence(c, made, node.persistence), node.storage)
+    made = in_first_tablespace(c, made, node.storage.tablespace)
     c.apply([made])
     return made
 

@@ -86,7 +86,7 @@ class ScanBuilder:
         node = self.node
         prefix = self.node.bounds.prefix
         is_one_key = all(part.kind == KeyPartKind.EQUAL for part in prefix)
-        return is_one_key and not (node.point or node.index.spans_buckets(len(prefix)))
+        return is_one_key and not node.point and node.table.buckets_searched(node.index, len(prefix)) == 1
 
     @property
     def is_short(self) -> bool:

@@ -4,7 +4,7 @@ Primary entries: key = index prefix + primary key columns, value = the whole row
 key = index prefix + indexed columns (+ the primary key, if the index is not unique or an indexed column is NULL and
 NULLs are distinct), value = an entry row of the indexed columns and the other primary key columns, so that it can
 be filtered and covered by one decode, without parsing keys. In a hash-sharded index, the bucket of the indexed columns
-follows the index prefix.
+follows the index prefix. In a group, the first column chooses one of the index's prefixes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from txndb.encoding.keys import (
     NULL,
     NULL_DESC,
     Form,
-    Sharding,
     bucket_prefixes,
     decode_element,
     decode_table_prefix,
@@ -82,9 +81,9 @@ class IndexCodec:
         """What follows a prefix of the location in the lowest possible entry. Expression values lie below it."""
         self.spans = [(start + self.floor, end) for start, end in location.spans]
         """The key spans of all entries, in key order."""
-        self.sharding = Sharding(index.buckets, len(index.columns)) if index.buckets else None
+        self.sharding = table.sharding_of(index)
         self.prefixes = bucket_prefixes(location.prefixes[0], index.buckets) or list(location.prefixes)
-        """The key prefixes that precede the indexed columns: one for each hash bucket, or only the index prefix."""
+        """The key prefixes that precede the indexed columns: one for each bucket, or only the index prefix."""
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
         self.is_outdated = has_outdated_keys(table, index)
@@ -99,7 +98,11 @@ class IndexCodec:
         full_kinds = [key_kinds[p] for p in full]
         full_pads = [p in pads for p in full]
         taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
-        self._placement: dict[str, Any] = {"prefix": location.prefixes[0], "sharding": self.sharding}
+        self._placement: dict[str, Any] = (
+            {"group_prefixes": location.prefixes}
+            if location.group_id
+            else {"prefix": location.prefixes[0], "sharding": self.sharding}
+        )
         self.full_key = key_encoder(full_kinds, directions, **taken, **self._placement)
         """Encodes a row's indexed columns and primary key columns."""
         self.full_keys = keys_encoder(full_kinds, directions, **taken, **self._placement)
@@ -155,10 +158,9 @@ class IndexCodec:
     def prefixes_encoder(self, count: int) -> Callable[[Sequence[Datum]], list[bytes]]:
         """Return a function that encodes values of the first `count` key columns as key prefixes.
 
-        There is one prefix, or one for each bucket if the index is hash-sharded and the values do not determine the
-        bucket.
+        There is one prefix, or one for each bucket if the values do not determine the bucket.
         """
-        if not self.index.spans_buckets(count):
+        if self.sharding is None or count >= self.sharding.columns:
             whole = self.encoder(count)
             return lambda values: [whole(values)]
         encode = self.leading_encoder(count)
@@ -168,7 +170,7 @@ class IndexCodec:
         """Return where the indexed columns begin in a key of the index."""
         ids = decode_table_prefix(key)
         assert ids is not None
-        return ids[2] if self.sharding is None else decode_element(key, ids[2])[1]
+        return decode_element(key, ids[2])[1] if self.index.buckets else ids[2]
 
     def normalize_at(self, at: int, value: Datum) -> Datum:
         """Convert a non-NULL value to the form that key column `at` stores."""

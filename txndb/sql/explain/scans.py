@@ -131,7 +131,7 @@ class ScanDescriber:
             node.properties = {"Scan Direction": direction, "Index Name": index.name} | node.properties
             node.details = self._bounds(scan, scan.index, scan.bounds)
         if scan.merges_buckets:
-            node.details["Merged Buckets"] = scan.index.buckets
+            node.details["Merged Buckets"] = scan.table.buckets_searched(scan.index, 0)
         bare = self.bare_columns(scan)
         if search := scan.nearest:
             vector = self._printer.text(search.vector, bare)

@@ -206,7 +206,11 @@ class AccessPaths:
                 yield IndexMatch(index, Bounds(), [], 1.0)
                 continue
             yield (plain := match_index(self._estimator, index, key, restrictions))
-            if not (plain.used or index.buckets) and len(key) > 1 and self._has_few_values(key[0]):
+            if (
+                not (plain.used or self._scan.table.sharding_of(index))
+                and len(key) > 1
+                and self._has_few_values(key[0])
+            ):
                 if (skipping := match_index(self._estimator, index, key, restrictions, skip=True)).used:
                     yield skipping
 
@@ -230,8 +234,9 @@ class AccessPaths:
         is_primary = match.index is self._scan.table.primary
         entry_cost = costs.ENTRY + (self._statistics.row_bytes * costs.BYTE if is_primary else 0.0)
         cost += match.spans * (2 * costs.REQUEST if match.skips else costs.SPAN)
-        if match.used and match.index.spans_buckets(len(match.bounds.prefix)):
-            cost += (match.index.buckets - 1) * (costs.REQUEST + match.spans * costs.SPAN)
+        if match.used:
+            bucket_count = self._scan.table.buckets_searched(match.index, len(match.bounds.prefix))
+            cost += (bucket_count - 1) * (costs.REQUEST + match.spans * costs.SPAN)
         cost += (entries if match.used else max(entries, costs.SCANNED_ROWS_MIN)) * entry_cost
         cost += share * (self._statistics.ranges - 1) * costs.REQUEST
         if self._context.locking or self._scan.lock:
@@ -251,6 +256,12 @@ class AccessPaths:
                 share *= costs.FOREIGN_KEY_LOCK_SHARE
         return share
 
+    def _may_merge_buckets(self, match: IndexMatch) -> bool:
+        table = self._scan.table
+        if table.is_colocated(match.index):
+            return not match.bounds.prefix or match.bounds.prefix[0].kind != KeyPartKind.EQUAL
+        return bool(match.index.buckets) and not match.is_point
+
     def _index_path(
         self, match: IndexMatch, conditions: Sequence[Expr], rows: float, wanted: Wanted
     ) -> IndexScan:
@@ -264,7 +275,7 @@ class AccessPaths:
         entries, cost = self._estimate_entries(match)
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
         cost += entries * (costs.LOCKED_ENTRY if covering and self._scan.lock else 0.0)
-        cost += entries * (costs.MERGED_ENTRY if ordering and index.buckets and not match.is_point else 0.0)
+        cost += entries * (costs.MERGED_ENTRY if ordering and self._may_merge_buckets(match) else 0.0)
         startup_cost = costs.REQUEST * (1 if covering else 2)
         if is_primary and not match.used and not (ordering and penalty("seqscan")):
             startup_cost += penalty("seqscan")

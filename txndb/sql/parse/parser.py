@@ -39,7 +39,7 @@ _OBJECTS: Final = words(
     language large materialized operator owned policy procedural procedure role routine rule
     schema sequence server statistics system tablespace text transform trigger trusted type user view"""
 )
-_UNSUPPORTED_GRANT_KINDS: Final = words("language tablespace large foreign parameter")
+_UNSUPPORTED_GRANT_KINDS: Final = words("language large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 

@@ -214,18 +214,19 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
 
     @property
     def orders_buckets(self) -> bool:
-        """Whether the plan needs index order across several buckets of a hash-sharded index.
+        """Whether the plan needs index order across several buckets of an index.
 
         Keys are stored sorted by bucket first, so reading them in key order would not give that order.
         """
-        if not (self.index.buckets and self.for_order):
+        sharding = self.table.sharding_of(self.index) if self.for_order else None
+        if sharding is None:
             return False
-        prefix = self.bounds.prefix
-        return self.index.spans_buckets(len(prefix)) or any(part.kind != KeyPartKind.EQUAL for part in prefix)
+        hashed = self.bounds.prefix[: sharding.columns]
+        return len(hashed) < sharding.columns or any(part.kind != KeyPartKind.EQUAL for part in hashed)
 
     @property
     def merges_buckets(self) -> bool:
-        """Whether the scan must merge the sorted rows of several buckets of a hash-sharded index.
+        """Whether the scan must merge the sorted rows of several buckets of an index.
 
         A point read need not, because it requests its keys in index order.
         """

@@ -163,4 +163,5 @@ def _with_storage_of(layout: TableDesc, table: TableDesc) -> TableDesc:
         primary=layout.primary,
         has_primary_key=layout.has_primary_key,
         indexes=layout.indexes,
+        group=layout.group,
     )

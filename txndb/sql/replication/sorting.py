@@ -55,10 +55,11 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Images).decode
 
 
-def _index_of(key: bytes) -> tuple[int, int]:
+def _parts_of(key: bytes) -> tuple[int, int, bytes]:
+    """Return a key's table id and index id, and what follows them. Changes sort by that, whatever their buckets."""
     place = decode_table_prefix(key)
     assert place is not None
-    return place[0], place[1]
+    return place[0], place[1], key[place[2] :]
 
 
 class SortedChanges:
@@ -100,7 +101,7 @@ class SortedChanges:
         for table in epoch.filled.values():
             group = _GROUP.pack(epoch.start, 0, Phase.INSERT, table.id)
             async for page in scan_each(kv.snapshot(epoch.start), table.row_location.spans):
-                self._buffer.put_all({group + key: _encode((None, row)) for key, row in page})
+                self._buffer.put_all({group + _parts_of(key)[2]: _encode((None, row)) for key, row in page})
         self._limit_size(epoch.start, epoch.start)
 
     def _receive(self, changes: list[Change]) -> None:
@@ -117,17 +118,21 @@ class SortedChanges:
         if old is None and new is None:
             return None
         epoch = self._epoch_of(commit_ts)
-        table_id, index_id = _index_of(key)
+        table_id, index_id, columns = _parts_of(key)
         index_ids = [layout.primary.id for layout in epoch.layouts(table_id, commit_ts)]
         if index_id in index_ids:
             if commit_ts == epoch.start and table_id in epoch.filled:
                 return None
             phase = Phase.INSERT if old is None else Phase.DELETE if new is None else Phase.UPDATE
-            return _GROUP.pack(commit_ts, index_ids.index(index_id), phase, table_id) + key
+            return _GROUP.pack(commit_ts, index_ids.index(index_id), phase, table_id) + columns
         if new is not None and index_id == TRANSIENT_INDEX_ID:
-            _, index_id = _index_of(decode_transient(new).key)
+            _, index_id, _ = _parts_of(decode_transient(new).key)
             if index_id in index_ids:
-                return _GROUP.pack(commit_ts, index_ids.index(index_id), Phase.UPDATE, table_id) + b"\0" + key
+                return (
+                    _GROUP.pack(commit_ts, index_ids.index(index_id), Phase.UPDATE, table_id)
+                    + b"\0"
+                    + columns
+                )
         return None
 
     def _limit_size(self, lowest_ts: int, highest_ts: int) -> None:

@@ -107,7 +107,6 @@ _LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
 _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "client_encoding": _normalize_encoding,
     "default_table_access_method": {"heap": "heap"}.get,
-    "default_tablespace": {"": "", "pg_default": "pg_default"}.get,
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
     "password_encryption": lambda _: "scram-sha-256",

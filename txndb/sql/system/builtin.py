@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES
 from txndb.sql.functions.definition import Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
@@ -609,9 +610,16 @@ def pg_language(view: View) -> Iterator[Row]:
 
 
 def pg_tablespace(view: View) -> Iterator[Row]:
-    """List the tablespace names that clients expect, although all data is in one place."""
-    yield {"oid": 1663, "spcname": "pg_default", "spcowner": ROOT_ROLE_ID}
-    yield {"oid": 1664, "spcname": "pg_global", "spcowner": ROOT_ROLE_ID}
+    for name, oid in BUILT_IN_TABLESPACES.items():
+        yield {"oid": oid, "spcname": name, "spcowner": ROOT_ROLE_ID}
+    for found in view.catalog.tablespaces():
+        yield {
+            "oid": found.id,
+            "spcname": found.name,
+            "spcowner": found.owner_id,
+            "spcacl": acl_texts(view, found.acl),
+            "spcoptions": [f"bucket_count={found.bucket_count}"],
+        }
 
 
 def type_names(args: Iterable[int]) -> str:

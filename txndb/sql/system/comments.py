@@ -15,6 +15,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SchemaObject,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
     ViewDesc,
 )
@@ -62,8 +63,13 @@ def pg_description(view: View) -> Iterator[Row]:
 
 
 def pg_shdescription(view: View) -> Iterator[Row]:
-    """List comments on roles and databases."""
-    shared: list[RoleDesc | DatabaseDesc] = [*view.catalog.roles(), *view.catalog.databases()]
+    """List comments on roles, databases and tablespaces."""
+    catalog = view.catalog
+    shared: list[RoleDesc | DatabaseDesc | TablespaceDesc] = [
+        *catalog.roles(),
+        *catalog.databases(),
+        *catalog.tablespaces(),
+    ]
     for found in shared:
         if found.comment:
             classoid = catalog_oid(found.KIND.system_catalog)
@@ -102,7 +108,9 @@ def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:
 
 def _of_shared(context: CatalogContext, oid: int, catalog_name: str) -> str | None:
     found = by_oid(context, oid)
-    kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc}.get(catalog_name)
+    kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc, "pg_tablespace": TablespaceDesc}.get(
+        catalog_name
+    )
     return found.comment or None if found is not None and type(found) is kind else None
 
 

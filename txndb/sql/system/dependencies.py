@@ -20,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     SchemaObject,
     SequenceDesc,
     TableDesc,
+    TablespaceDesc,
     TypeDesc,
     ViewDesc,
 )
@@ -201,6 +202,9 @@ def _dependencies_on_role(owned: Owned, role_id: int) -> Iterator[Row]:
         if isinstance(owned, DatabaseDesc):
             database_id = 0 if part.system_catalog == "pg_database" else owned.id
             oid = part.id
+        elif isinstance(owned, TablespaceDesc):
+            database_id = 0
+            oid = owned.id
         else:
             database_id = owned.database_id
             oid = locate(owned)[1] if part.id == owned.id else part.id

@@ -51,6 +51,7 @@ from txndb.sql.catalog.inheritance import (
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.catalog.tablespaces import tablespace_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.lookup import declared_operator
 from txndb.sql.parse.column_names import output_name
@@ -152,6 +153,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relreplident": "d",
             "relispopulated": table.populated,
             "relhasrules": bool(table.query),
+            "reltablespace": tablespace_oid(table),
             **recorded(table),
         }
         for index in table.named_indexes:
@@ -161,6 +163,7 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relispartition": bool(index.parent_id),
                 "relowner": table.owner_id,
                 "relam": INDEX_METHODS[index.method],
+                "reltablespace": tablespace_oid(table, index),
                 "relnatts": len(index.columns) + len(index.include),
                 "relpersistence": "t" if view.catalog.is_temporary(table) else "p",
                 **recorded(table, "relpersistence"),

@@ -15,7 +15,15 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, item_text, kind_of
-from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import (
+    PUBLIC,
+    AclItem,
+    RoleDesc,
+    SequenceDesc,
+    TableDesc,
+    TablespaceDesc,
+    ViewDesc,
+)
 from txndb.sql.catalog.names import CatalogNames, by_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.acl import split_item
@@ -25,9 +33,7 @@ from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 
 _ASKED: Final = (
-    ALL
-    | {"any_column": ALL["column"], "tablespace": "C"}
-    | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
+    ALL | {"any_column": ALL["column"]} | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
 """The privileges that can be tested for each kind of object."""
 _BUILT_IN_KINDS: Final = {
@@ -72,9 +78,9 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
 
 
 def _built_in_privileges(context: CatalogContext, kind: str, given: Datum) -> str | None:
-    """Return the privileges of PUBLIC on a language, tablespace, foreign server or foreign-data wrapper.
+    """Return the privileges of PUBLIC on a language, built-in tablespace, foreign server or foreign-data wrapper.
 
-    Users cannot create these objects, so they have no descriptors.
+    These objects have no descriptors.
     """
     noun, relation, name_column = _BUILT_IN_KINDS[kind]
     is_name = isinstance(given, str)
@@ -94,7 +100,11 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     """
     names = CatalogNames(context)
     catalog = context.catalog
-    if kind not in ALL:
+    if kind == "tablespace":
+        group = catalog.tablespace(given) if isinstance(given, str) else catalog.by_id(given)
+        if isinstance(group, TablespaceDesc):
+            return group
+    if kind in _BUILT_IN_KINDS:
         return _built_in_privileges(context, kind, given)
     oid = given
     if isinstance(given, str) and kind == "database":

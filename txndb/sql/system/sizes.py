@@ -14,7 +14,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import wait, yield_point
-from txndb.sql.catalog.acl.lists import CONNECT
+from txndb.sql.catalog.acl.lists import CONNECT, CREATE
 from txndb.sql.catalog.descriptors import (
     READ_ALL_STATS_ID,
     DatabaseDesc,
@@ -22,17 +22,19 @@ from txndb.sql.catalog.descriptors import (
     IndexDesc,
     SequenceDesc,
     TableDesc,
+    TablespaceDesc,
     encode_descriptor,
 )
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.store import sequence_key
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.functions import relations_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
 
 _FORKS: Final = ("main", "fsm", "vm", "init")
-_TABLESPACES: Final = {1663: "pg_default", 1664: "pg_global"}
+_TABLESPACES: Final = {oid: name for name, oid in BUILT_IN_TABLESPACES.items()}
 
 
 def _stored(context: CatalogContext, table: TableDesc, index: IndexDesc) -> tuple[int, int]:
@@ -124,14 +126,18 @@ def _tablespace_size(context: CatalogContext, name: str | int) -> int | None:
     catalog = context.catalog
     found = name if isinstance(name, str) else _TABLESPACES.get(name)
     if found == "pg_default":
-        return sum(_objects_bytes(context, [one, *catalog.contents(one.id)]) for one in catalog.databases())
+        objects = (found for one in catalog.databases() for found in (one, *catalog.contents(one.id)))
+        return _objects_bytes(context, [one for one in objects if not getattr(one, "group", None)])
     if found == "pg_global":
         if not context.info.acl_checker(catalog).acts_for(READ_ALL_STATS_ID):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for tablespace pg_global")
         return _objects_bytes(context, catalog.roles())
-    if found is not None:
-        raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
-    return None
+    group = find_tablespace(catalog, name) if isinstance(name, str) else catalog.by_id(name)
+    if not isinstance(group, TablespaceDesc):
+        return None
+    if not (may := context.info.acl_checker(catalog)).acts_for(READ_ALL_STATS_ID):
+        may.must_have(group, CREATE)
+    return _objects_bytes(context, catalog.dependents(group.id))
 
 
 def size_functions() -> Iterator[CatalogFunction]:

@@ -13,6 +13,7 @@ from txndb.sql.catalog.acl.lists import SELECT, USAGE
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
+from txndb.sql.catalog.tablespaces import tablespace_name
 from txndb.sql.system.objects import index_definition, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -36,6 +37,7 @@ def pg_tables(view: View) -> Iterator[Row]:
             "tablename": table.name,
             "tableowner": role_name(view.catalog, table.owner_id),
             "hasindexes": table.has_primary_key or bool(table.indexes),
+            "tablespace": tablespace_name(view.catalog, table),
             "hasrules": False,
             "hastriggers": bool(table.triggers or table.foreign_keys or view.catalog.is_referenced(table.id)),
             "rowsecurity": table.row_security,
@@ -64,6 +66,7 @@ def pg_matviews(view: View) -> Iterator[Row]:
                 "matviewname": table.name,
                 "matviewowner": role_name(view.catalog, table.owner_id),
                 "hasindexes": bool(table.indexes),
+                "tablespace": tablespace_name(view.catalog, table),
                 "ispopulated": table.populated,
                 "definition": f" {view_sql(view.context, table)};",
             }
@@ -77,6 +80,7 @@ def pg_indexes(view: View) -> Iterator[Row]:
                 "schemaname": schema,
                 "tablename": table.name,
                 "indexname": index.name,
+                "tablespace": tablespace_name(view.catalog, table, index),
                 "indexdef": index_definition(view.context, table, index, schema),
             }
 

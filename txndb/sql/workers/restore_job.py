@@ -13,15 +13,16 @@ from functools import partial
 import msgspec
 
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import SqlError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
+from txndb.releases.versions import Since
 from txndb.sql.backup.archive import Archive, BackupTarget, Manifest, name_prefix
 from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TablespaceDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
@@ -174,13 +175,23 @@ class _RestoreRun:
         else:
             _select_databases(selection, details, source, self._target)
         selection.add_named_roles()
+        has_groups = any(isinstance(one, TablespaceDesc) for one in selection.made.values())
+        if has_groups and self._kv.version_in_use < Since.GROUPS:
+            raise FeatureNotSupportedError(f"a backup with tablespaces needs cluster version {Since.GROUPS}")
         return selection
 
     async def run_as_job(self, archive: Archive, claim: Claim) -> None:
         async def finish(block: Block) -> None:
             c = await ddl_context(self._session, block, "RESTORE")
             selection = self.select(c.catalog)
-            await self.publish(block, c, selection, await assign_ids(selection, self._details.ids, c.new_ids))
+            ids = await assign_ids(selection, self._details.ids, c.new_ids)
+            if moved_indexes(selection, ids) != dict(self._details.indexes):
+                raise sql_error(
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    "a tablespace of the backup was created or dropped during the restore",
+                    hint="Run RESTORE again.",
+                )
+            await self.publish(block, c, selection, ids)
             await claim.succeed_in(c.txn)
 
         saved = await claim.read_checkpoints(RestoreCheckpoint)
@@ -235,7 +246,7 @@ def _select_databases(
             f"new_db_name must name a single database, in at most {NAME_BYTES_MAX} bytes",
         )
     if not details.target.names and not target.databases:
-        selection.add_roles()
+        selection.add_shared_objects()
     for name in list(map(str, details.target.names)) or [one.name for one in source.databases()]:
         database = source.database(name)
         if database is None or target.tables:

@@ -27,10 +27,11 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SchemaObject,
     TableDesc,
+    TablespaceDesc,
     ViewDesc,
 )
 
-Owned = SchemaObject | SchemaDesc | DatabaseDesc
+Owned = SchemaObject | SchemaDesc | DatabaseDesc | TablespaceDesc
 
 INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
 EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")

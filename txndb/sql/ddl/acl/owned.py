@@ -1,4 +1,4 @@
-"""REASSIGN OWNED and DROP OWNED, for the objects of the current database and for databases themselves."""
+"""REASSIGN OWNED and DROP OWNED, for the objects of the current database, and for databases and tablespaces."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     TableDesc,
+    TablespaceDesc,
 )
 from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.context import DdlContext
@@ -32,8 +33,8 @@ from txndb.sql.parse.ast.acl import ChangeOwned
 def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
     """Return the objects that may be owned by one of the roles, or grant privileges to one.
 
-    These are the databases and the current database's objects that mention one of the roles. The schema `public` is
-    always included.
+    These are the databases, the tablespaces and the current database's objects that mention one of the roles. The
+    schema `public` is always included.
     """
     here = c.info.database_id
     public = c.catalog.by_id(PUBLIC_SCHEMA_ID)
@@ -42,10 +43,10 @@ def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
     others = [
         one
         for one in found.values()
-        if not isinstance(one, RoleDesc | DatabaseDesc) and one.database_id == here
+        if not isinstance(one, RoleDesc | DatabaseDesc | TablespaceDesc) and one.database_id == here
     ]
     return [
-        *(one for one in found.values() if isinstance(one, DatabaseDesc)),
+        *(one for one in found.values() if isinstance(one, DatabaseDesc | TablespaceDesc)),
         as_in(c.catalog, here, public),
         *others,
     ]

@@ -4,7 +4,7 @@ An UPDATE or DELETE needs these values to find the row's old index entries. They
 recomputing them is unsafe: a function may have been replaced since, or may not be as immutable as it claims. Storing
 them ensures that an index never keeps an entry for a row that is gone.
 
-Key = index prefix + 01 + the row's encoded primary key. These keys sort before all index entries.
+Key = index prefix + 01 + the row's encoded primary key. These keys sort before all index entries with that prefix.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import row_codec
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -40,8 +39,8 @@ class IndexValues:
         self._positions = virtual_inputs(table, index)
         self.written = (*self._positions, *table.primary.columns)
         """The positions of the columns that determine the key and value stored for a row."""
-        self._prefixes = [prefix + VALUES for prefix in table.location_of(index).prefixes]
-        self.spans = [(prefix, prefix_end(prefix)) for prefix in self._prefixes]
+        self._location = table.location_of(index)
+        self.spans = [(prefix + VALUES, prefix + ENTRIES) for prefix in self._location.prefixes]
         self._rows = table.row_location
         columns = [table.column_at(position) for position in self._positions]
         self._encode, self._decode = with_composites(
@@ -49,7 +48,8 @@ class IndexValues:
         )
 
     def key(self, row: Sequence[Datum]) -> bytes:
-        return self._prefixes[0] + self._rows.relative(self._key_of(row))
+        row_key = self._key_of(row)
+        return self._location.prefix_beside(row_key) + VALUES + self._rows.relative(row_key)
 
     def keys(self, row: Sequence[Datum]) -> dict[bytes, bytes]:
         """Return the key and value to store for a row, or nothing if the row is not in the index."""

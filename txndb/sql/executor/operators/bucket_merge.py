@@ -1,4 +1,4 @@
-"""The ordered scan of a hash-sharded index, which merges the spans of its buckets. Keys compare without their bucket.
+"""The ordered scan of an index with buckets, which merges the spans of its buckets. Keys compare without their bucket.
 
 Each round reads more entries for the spans that have few buffered, with one request for each range. It then emits all
 entries up to the *horizon*: the lowest last-read key among the spans that have more to read. No unread entry can sort

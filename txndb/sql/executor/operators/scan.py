@@ -158,7 +158,7 @@ class SpanScan(Operator):
     limit: Values | None
     stops_early: bool
     merges: bool
-    """Whether the buckets of a hash-sharded index are merged into index order."""
+    """Whether the buckets of an index are merged into index order."""
 
     @property
     def filters_here(self) -> bool:
@@ -275,7 +275,7 @@ class SpanScan(Operator):
                         yield entries
 
     async def _merged(self, x: ExecContext, outer: Row, size: int, exact: bool) -> AsyncIterator[Rows]:
-        """Like `_scanned`, for the buckets of a hash-sharded index. The first batch has at most `size` entries, so that
+        """Like `_scanned`, for the buckets of an index. The first batch has at most `size` entries, so that
         no more rows are fetched and locked than in a scan of one span."""
         options = self.options(x, 0)
         async for spans in self.bounds.spans(outer, x, self.reverse, SPANS_AT_ONCE):

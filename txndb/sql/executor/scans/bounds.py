@@ -4,8 +4,9 @@ An index key is a concatenation of encoded column values (elements), and no elem
 values for each column can be encoded and sorted separately, and their Cartesian product is in key order. A NULL value
 matches nothing.
 
-In a hash-sharded index, bounds that give values for all columns determine the bucket. Other bounds need a span in each
-bucket, and only a merge (`operators.bucket_merge`) brings their entries into index order.
+In a hash-sharded index, bounds that give values for all columns determine the bucket, and in a group those that give
+values for the first. Other bounds need a span in each bucket, and only a merge (`operators.bucket_merge`) brings their
+entries into index order.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from itertools import islice, product
 from math import prod
 from typing import Final
 
-from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder, prefix_end
+from txndb.encoding.keys import Encoder, bucket_of, decode_element, group_bucket, key_encoder, prefix_end
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
@@ -31,7 +32,10 @@ LISTED_MAX: Final = 1024
 """At most this many keys or spans are made at once, because the product of several lists may be huge."""
 
 _Choices = list[list[bytes]]
-"""For each leading index column, the sorted list of encoded values that the bounds allow."""
+"""For each leading index column, the encoded values that the bounds allow, in the order of the index.
+
+In a group, each of the first column's begins with the prefix of its bucket.
+"""
 _Suffixes = tuple[bytes, bool, bytes, bool]
 """The encoded range condition of a span, as (start bytes, flag, end bytes, flag).
 
@@ -60,7 +64,7 @@ class BoundsCode:
         self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(gen, bounds.exprs())
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)
-        self.fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
+        self.fan_out = scan.table.buckets_searched(scan.index, self._count)
         """The number of spans for each combination of values."""
         self.is_single = self.fan_out == 1 and all(part.kind == KeyPartKind.EQUAL for part in bounds.prefix)
         """Whether there is at most one key or span."""
@@ -99,7 +103,7 @@ class BoundsCode:
     async def spans(
         self, row: Row, x: ExecContext, reverse: bool = False, at_once: int = LISTED_MAX
     ) -> AsyncIterator[list[Span]]:
-        """Yield the spans in the order of the scan, about `at_once` at a time. In a hash-sharded index, the yielded
+        """Yield the spans in the order of the scan, about `at_once` at a time. In an index with buckets, the yielded
         lists follow the order of the scan, but the spans within a list are in key order."""
         if self.is_single:
             if spans := self.listed(row, x):
@@ -152,12 +156,23 @@ class BoundsCode:
             given: Sequence[Datum] = values[taken : taken + len(part.values)]
             taken += len(given)
             if part.kind in (KeyPartKind.NULL, KeyPartKind.SKIP):
-                choices.append([self.index.null_bound(at)])
+                choices.append([self._prefix_for(at, None) + self.index.null_bound(at)])
                 continue
             if part.kind == KeyPartKind.ARRAY:
                 given = elements(given[0] or [])
-            choices.append(sorted({self._element(at, value) for value in given if value is not None}))
+            encoded = {self._element(at, value): value for value in given if value is not None}
+            if at == 0 and self.index.location.group_id:
+                choices.append([self._prefix_for(at, encoded[one]) + one for one in sorted(encoded)])
+            else:
+                choices.append(sorted(encoded))
         return choices
+
+    def _prefix_for(self, at: int, value: Datum) -> bytes:
+        """Return what precedes a value of the column `at` in `_Choices`."""
+        location = self.index.location
+        if at or not location.group_id:
+            return b""
+        return location.prefixes[group_bucket(value, location.bucket_count)]
 
     def _prefixes(self, choices: _Choices, reverse: bool) -> Iterator[bytes]:
         ordered = [some[::-1] for some in choices] if reverse else choices
@@ -167,6 +182,8 @@ class BoundsCode:
         joined = map(b"".join, product(*ordered))
         if self.fan_out > 1:
             return (prefix + one for one in joined for prefix in prefixes)
+        if self.index.location.group_id:
+            return joined
         return (prefixes[bucket_of(one, len(prefixes))] + one for one in joined)
 
     def _suffixes(self, values: Row) -> _Suffixes | None:
@@ -204,7 +221,7 @@ class BoundsCode:
         if self.index.sharding is not None:
             prefixes.sort(reverse=reverse)
         first, after_first, last, after_last = suffixes
-        if not (first or self._count or self.index.sharding):
+        if not (first or self._count or self.index.index.buckets):
             first = self.index.floor
         spans = []
         for prefix in prefixes:

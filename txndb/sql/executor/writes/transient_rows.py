@@ -63,13 +63,14 @@ def write_images(txn: Transaction, codec: TableCodec, deleted: Rows) -> None:
     keys = codec.primary.unique_keys(deleted)
     noted = notes.values_at(None, [_IMAGE_COUNT_KEY, *keys])
     count = int.from_bytes(noted.get(_IMAGE_COUNT_KEY) or b"")
-    prefix = codec.table.transient_location.prefixes[0] + txn.attempt_id
+    images = codec.table.transient_location
     for key, row in zip(keys, deleted, strict=True):
         if noted.get(key):
             count += 1
             number = count.to_bytes(8)
             unique_keys = [index.unique_key(row) for index in codec.secondary if index.is_alone(row)]
             txn.put(
-                prefix + number, msgspec.msgpack.encode(TransientRow(key, codec.encode(row), unique_keys))
+                images.prefix_beside(key) + txn.attempt_id + number,
+                msgspec.msgpack.encode(TransientRow(key, codec.encode(row), unique_keys)),
             )
             notes.put_all({key: None, _IMAGE_COUNT_KEY: number})

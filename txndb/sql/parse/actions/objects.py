@@ -175,7 +175,9 @@ def drop(
 ) -> ast.Drop:
     if force and kind != ObjectKind.DATABASE:
         raise ctx.fail(None)
-    if kind == ObjectKind.DATABASE and (len(names) > 1 or len(names[0].parts) > 1 or cascade is not None):
+    if kind in (ObjectKind.DATABASE, ObjectKind.TABLESPACE) and (
+        len(names) > 1 or len(names[0].parts) > 1 or cascade is not None
+    ):
         raise ctx.fail(None)
     if concurrently and kind != ObjectKind.INDEX:
         raise ctx.fail(names[0].pos)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -28,6 +29,8 @@ class TableOption(NamedTuple):
     parents: tuple[ast.Name, ...] = ()
     partition_by: PartitionBy | None = None
     method: str | None = None
+    interleaved_in: ast.Name | None = None
+    on_delete: str | None = None
 
 
 class Collation(NamedTuple):
@@ -147,7 +150,7 @@ def create_table_as(
     query: ast.Query | ast.Execute,
     with_data: bool | None,
 ) -> ast.CreateTableAs:
-    if any(o.parents or o.partition_by for o in options or ()):
+    if any(o.parents or o.partition_by or o.interleaved_in or o.on_delete for o in options or ()):
         raise ctx.fail(query.pos)
     return ast.CreateTableAs(
         name,
@@ -173,7 +176,9 @@ def create_materialized(
     query: ast.Query,
     with_data: bool | None,
 ) -> ast.CreateView:
-    if any(o.parents or o.partition_by or o.on_commit for o in options or ()):
+    if any(
+        o.parents or o.partition_by or o.on_commit or o.interleaved_in or o.on_delete for o in options or ()
+    ):
         raise ctx.fail(query.pos)
     flags: dict[str, Any] = {"if_not_exists": bool(if_not_exists), "with_data": with_data is not False}
     storage = _storage(options or [])
@@ -220,8 +225,32 @@ def create_table(
         next((o.on_commit for o in options if o.on_commit), ""),
         tuple(name for o in options for name in o.parents),
         next((o.partition_by for o in options if o.partition_by), None),
+        interleave=_interleave(ctx, options),
         pos=pos,
     )
+
+
+def _interleave(ctx: ParseContext, options: list[TableOption]) -> ast.ForeignKey | None:
+    """Combine INTERLEAVE IN PARENT with the ON DELETE clause that may follow it."""
+    key = None
+    for before, option in pairwise([TableOption([]), *options]):
+        if option.interleaved_in is not None and key is None:
+            key = ast.ForeignKey(None, (), option.interleaved_in, pos=option.pos)
+        elif option.on_delete and key is not None and before.interleaved_in is not None:
+            key = msgspec.structs.replace(key, on_delete=option.on_delete)
+        elif option.interleaved_in is not None or option.on_delete:
+            raise ctx.fail(option.pos)
+    return key
+
+
+def option_interleave(ctx: ParseContext, pos: int, word: Token, parent: ast.Name) -> TableOption:
+    if word.value != "parent":
+        raise ctx.fail(word.start + 1)
+    return TableOption([], pos=pos, interleaved_in=parent)
+
+
+def option_on_delete(ctx: ParseContext, pos: int, action: KeyAction) -> TableOption:
+    return TableOption([], pos=pos, on_delete=action.name)
 
 
 def temporary(ctx: ParseContext, pos: int, _word: None) -> str:

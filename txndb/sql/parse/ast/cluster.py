@@ -11,7 +11,7 @@ from txndb.sql.parse.ast.queries import Name, Statement
 
 
 class ConfigureZone(Statement, frozen=True, eq=False):
-    """CONFIGURE ZONE, which sets the replica placement of a table, or the default placement if `table` is None.
+    """CONFIGURE ZONE, which sets the replica placement of a table or a tablespace, or else the default placement.
 
     Empty `options` stand for CONFIGURE ZONE DISCARD.
     """
@@ -19,6 +19,7 @@ class ConfigureZone(Statement, frozen=True, eq=False):
     table: Name | None
     options: tuple[tuple[str, str | None], ...]
     if_exists: bool = False
+    tablespace: str | None = None
 
 
 class SetClusterSetting(Statement, frozen=True, eq=False):

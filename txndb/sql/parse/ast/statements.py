@@ -144,6 +144,8 @@ class CreateTable(Statement, frozen=True, eq=False):
     parents: tuple[Name, ...] = ()
     partition_by: PartitionBy | None = None
     bound: ForValues | None = None
+    interleave: ForeignKey | None = None
+    """The foreign key of INTERLEAVE IN PARENT, without its columns."""
 
 
 class CreateIndex(Statement, frozen=True, eq=False):
@@ -225,6 +227,21 @@ class CreateDatabase(Statement, frozen=True, eq=False):
 class AlterDatabase(Statement, frozen=True, eq=False):
     name: str
     options: tuple[StorageParameter, ...]
+
+
+class CreateTablespace(Statement, frozen=True, eq=False):
+    name: str
+    owner: str | None
+    location: str
+    options: tuple[tuple[str, str], ...]
+
+
+class AlterTablespace(Statement, frozen=True, eq=False):
+    """ALTER TABLESPACE … SET (…) or RESET (…)."""
+
+    name: str
+    options: tuple[tuple[str, str], ...]
+    reset: bool = False
 
 
 class Truncate(Statement, frozen=True, eq=False):

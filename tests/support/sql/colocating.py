@@ -1,0 +1,48 @@
+"""The option `--colocate`, with which every eligible table of the tests' process is stored in a group (rule N3).
+
+Descriptors and the system catalog do not show it, and scans keep the order of the keys, so the tests' expected rows
+still hold. Tests of plans, of ranges and of stored keys fail in this mode.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+
+import pytest
+from msgspec.structs import replace
+
+from txndb.sql.catalog.descriptors import Group, TableDesc
+from txndb.sql.plan.physical import IndexScan
+
+GROUP = Group(16_001, 3)
+"""No object has this id."""
+
+
+@contextmanager
+def colocating_all_tables() -> Iterator[None]:
+    def in_group(method):
+        return lambda table, index: method(table if table.group else replace(table, group=GROUP), index)
+
+    orders_buckets = IndexScan.orders_buckets.fget
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("location_of", "is_colocated", "sharding_of"):
+            patch.setattr(TableDesc, name, in_group(getattr(TableDesc, name)))
+        patch.setattr(
+            IndexScan,
+            "orders_buckets",
+            property(
+                lambda scan: orders_buckets(replace(scan, for_order=scan.for_order or not scan.index.buckets))
+            ),
+        )
+        yield
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--colocate", action="store_true", help="store every eligible table in a group")
+
+
+@pytest.fixture(autouse=True, scope="session")
+def colocate_if_asked(request: pytest.FixtureRequest) -> Iterator[None]:
+    with colocating_all_tables() if request.config.getoption("colocate") else nullcontext():
+        yield

@@ -1,0 +1,35 @@
+"""Finds tablespaces by name and by oid, including the built-in ones, which have no descriptors."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, TablespaceDesc
+from txndb.sql.catalog.snapshot import Catalog
+
+BUILT_IN_TABLESPACES: Final = {"pg_default": 1663, "pg_global": 1664}
+
+
+def find_tablespace(catalog: Catalog, name: str) -> TablespaceDesc:
+    """Return a user's tablespace. Raise 42704 if there is none, or 0A000 for a built-in one."""
+    if name in BUILT_IN_TABLESPACES:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'tablespace "{name}" is built in, and is no group')
+    found = catalog.tablespace(name)
+    if found is None:
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
+    return found
+
+
+def tablespace_oid(table: TableDesc, index: IndexDesc | None = None) -> int:
+    """Return the oid of the tablespace of a table or of one of its indexes, or 0 for the default."""
+    if table.group is None or (index is not None and not table.is_colocated(index)):
+        return 0
+    return table.group.id
+
+
+def tablespace_name(catalog: Catalog, table: TableDesc, index: IndexDesc | None = None) -> str | None:
+    """Like `tablespace_oid`, but return the name, or None for the default."""
+    found = catalog.by_id(oid) if (oid := tablespace_oid(table, index)) else None
+    return None if found is None else found.name
