@@ -43,8 +43,8 @@ def test_restore_knows_for_every_integer_descriptor_field_whether_it_holds_an_ob
     RESTORE gives objects new ids, and uses `holds_ids` to tell from a field's name whether to update it. A field that
     holds an id but is not recognized would keep the old id.
     """
-    others = """buckets cache columns delete_columns include increment max_value min_value next_position reversed_nulls
-        modulus number owner_position position referenced remainder start target typmod where writable
+    others = """bucket_count buckets cache columns delete_columns include increment max_value min_value next_position
+        reversed_nulls modulus number owner_position position referenced remainder start target typmod where writable
         connection_limit valid_until referenced_by min_rowid job_number revision skip_lsn"""
     structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
     structs.remove(descriptors.SqlType)  # It is imported there, but no descriptor holds one.

@@ -60,20 +60,20 @@ def recovery_in(env):
     return closing(QuorumRecovery(env, env.open_engine(), [4]))
 
 
-def give_up(world):
+def give_up(world, tables=("part",)):
     """Lose node 4, recover on all survivors, and start them without waiting."""
     for host, env in zip(world.hosts[:3], stop_all(world), strict=False):
         with recovery_in(env) as recovery:
             (lost,) = recovery.lost_ranges()
-            assert recovery.tables_in(lost.descriptor) == ["defaultdb.public.part"]
+            assert recovery.tables_in(lost.descriptor) == [f"defaultdb.public.{name}" for name in tables]
             assert recovery.recover() == [lost.descriptor.range_id] * (host.machine == 1)
             assert recovery.recover() == []
         host.store.kill()
         host.start()
 
 
-def recovered(world):
-    give_up(world)
+def recovered(world, tables=("part",)):
+    give_up(world, tables)
     world.until(lambda: len(world.running()) == 3)
     world.session = world.connect(2)
     return world
@@ -124,6 +124,26 @@ def test_accept_data_loss_rebuilds_the_indexes_from_the_remaining_rows(relation,
     ((key,),) = world.sql("SELECT conname FROM pg_constraint WHERE NOT convalidated")
     if count < 100:
         assert world.refusal(f"ALTER TABLE child VALIDATE CONSTRAINT {key}")[0] == "23503"
+
+
+@pytest.mark.slow
+def test_a_lost_bucket_affects_every_table_of_its_group():
+    world = PlaceWorld(spare=1, rebalance=False)
+    world.sql(
+        "CREATE TABLESPACE g WITH (bucket_count = 2)",
+        "ALTER TABLESPACE g CONFIGURE ZONE USING num_replicas = 1",
+    )
+    for name in ("part", "sibling"):
+        world.sql(
+            f"CREATE TABLE {name} (k int PRIMARY KEY) TABLESPACE g", f"INSERT INTO {name} VALUES (1), (2)"
+        )
+    range_id = world.sql("SHOW RANGES FROM TABLE part")[1][0]
+    world.join(4)
+    move_to_node_4(world, range_id)
+    recovered(world, ("part", "sibling"))
+    assert world.refusal("TABLE part") == LOST
+    assert world.refusal("TABLE sibling")[0] == LOST[0]
+    assert world.sql("ALTER TABLE part ACCEPT DATA LOSS", "TABLE part") == [(2,)]
 
 
 @pytest.mark.slow

@@ -32,6 +32,10 @@ class TimeSource(Protocol):
         """Microseconds of processor time that this process has used. Simulated processes use none."""
         return 0
 
+    def thread_us(self) -> int:
+        """Microseconds of processor time that the calling thread has used."""
+        return 0
+
     def error_us(self, off_host: bool = False) -> int:
         """Return the bound on this node's clock error in microseconds, which is 0 if all members share one clock.
         With `off_host`, return the bound that would apply if they did not.

@@ -103,9 +103,7 @@ class SqlNode:
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
-        for table in InternalTables(
-            node, placement.store_pool, self.columnar, self.services.sessions
-        ).tables():
+        for table in InternalTables(node, placement.store_pool, self.columnar, self.services).tables():
             self.services.virtual.register(table)
         for table in (*job_tables(node, time.wall_us), *subscription_tables(node, virtual)):
             self.services.virtual.register(table)

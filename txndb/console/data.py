@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from txndb.cluster.columnar.copies import CopyReport, CopyState
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import ReplicaReport, collect_inventories, ranges_of
+from txndb.cluster.placement.load_splits import ADVICE
 from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tables
 from txndb.console.markup import Html, progress_bar, share_bar, state, table, tag
 from txndb.console.query import Query
@@ -41,6 +42,10 @@ class _Range(NamedTuple):
         return self.leader.load if self.leader else 0
 
     @property
+    def processor_us(self) -> int:
+        return self.leader.processor_us if self.leader else 0
+
+    @property
     def size_bytes(self) -> int:
         return self.leader.size_bytes if self.leader else 0
 
@@ -56,6 +61,7 @@ _RANGE_ORDERS: Final[dict[str, Callable[[_Range], Any]]] = {
     "state": lambda one: one.health,
     "size": lambda one: -one.size_bytes,
     "requests/s": lambda one: -one.load,
+    "CPU": lambda one: -one.processor_us,
 }
 _TABLE_ORDERS: Final[dict[str, Callable[[_Table], Any]]] = {
     "size": lambda one: -sum(one.size or ()),
@@ -180,11 +186,13 @@ class DataPages:
         ]
         heads = ">range", "start key", "holds", "state", "replicas", ">leaseholder", ">size", ">requests/s"
         links = query.sort_links(_RANGE_ORDERS)
-        listing = table(f"{title} ({len(ranges):,})", (*heads, ">term", ">applied"), rows, links=links)
+        listing = table(
+            f"{title} ({len(ranges):,})", (*heads, ">CPU", ">term", ">applied"), rows, links=links
+        )
         return back, self._hot_ranges(catalog, tables, ranges), listing, pages
 
-    def _hot_ranges(self, catalog: Catalog, tables: Sequence[TableDesc], ranges: Sequence[_Range]) -> Html:
-        hot = sorted((one for one in ranges if one.load), key=lambda one: -one.load)
+    def _hot_ranges(self, catalog: Catalog, tables: Sequence[TableDesc], ranges: Sequence[_Range]) -> object:
+        hot = sorted((one for one in ranges if one.load), key=lambda one: (-one.processor_us, -one.load))
         total = sum(one.load for one in hot)
         rows = [
             (
@@ -192,17 +200,26 @@ class DataPages:
                 _start_key(catalog, one.descriptor),
                 _contents(tables, one.descriptor),
                 _leader_cells(one.leader)[0],
+                _core_share(one.processor_us),
                 f"{one.load:,}",
                 f"{one.load / total:.0%}",
                 share_bar(one.load / total, "hot"),
             )
             for one in hot[:HOT_RANGES]
         ]
-        note = "Requests at the leaseholder, averaged over a few seconds."
+        note = "Processor time and requests at the leaseholder, averaged over a few seconds."
         if split_load := self._node.policy.settings.range_split_load:
-            note += f" A range that stays above {split_load:,} is split, if a key divides its load."
-        heads = ">range", "start key", "holds", ">leaseholder", ">requests/s", ">share", ""
-        return table("Hot ranges", heads, rows, "No range is getting requests.", note=note)
+            note += (
+                f" A range that stays above {split_load:,} requests or a node's fair share is split, if a key "
+                "divides its load."
+            )
+        heads = ">range", "start key", "holds", ">leaseholder", ">CPU", ">requests/s", ">share", ""
+        warnings = [
+            tag("p", f"Range {one.descriptor.range_id} {ADVICE}.", class_="warning")
+            for one in hot
+            if one.leader and one.leader.is_indivisible
+        ]
+        return warnings, table("Hot ranges", heads, rows, "No range is getting requests.", note=note)
 
     async def copies(self, query: Query) -> object:
         catalog = await self._reader.catalog()
@@ -216,13 +233,24 @@ class DataPages:
         return table("Columnar copies", heads, [_copy_row(catalog, one) for one in shown], nothing), pages
 
 
+def _core_share(processor_us: int) -> str:
+    return f"{processor_us / 1e6:.1%}"
+
+
 def _leader_cells(leader: ReplicaReport | None) -> tuple[object, ...]:
     if leader is None:
-        return ("–",) * 5
+        return ("–",) * 6
     load = (
         tag("span", "asleep", class_="quiet") if leader.quiesced and not leader.load else f"{leader.load:,}"
     )
-    return node_of(leader.replica), size(leader.size_bytes), load, leader.term, f"{leader.applied:,}"
+    return (
+        node_of(leader.replica),
+        size(leader.size_bytes),
+        load,
+        _core_share(leader.processor_us),
+        leader.term,
+        f"{leader.applied:,}",
+    )
 
 
 def _copy_row(catalog: Catalog, copy: CopyReport) -> tuple[object, ...]:

@@ -140,14 +140,29 @@ class StatementPages:
             (
                 _with_plan(one.key, plans.get(one.key)),
                 *(f"{number:,}" for number in (one.counts.calls, one.failures, one.counts.rows)),
+                f"{one.counts.ranges / one.counts.commits:.1f}" if one.counts.commits else "–",
                 *map(duration, (_ORDERS["mean"](one), one.counts.longest_us, one.counts.total_us)),
                 share_bar(one.counts.total_us / (total_us or 1), "small"),
                 name_of(catalog, one.key.database_id),
             )
             for one in shown
         ]
-        heads = "*statement", ">calls", ">failed", ">rows", ">mean", ">longest", ">total time", "", "database"
-        note = "Since each node started, timed until the first rows. Open a statement to see its plan."
+        heads = (
+            "*statement",
+            ">calls",
+            ">failed",
+            ">rows",
+            ">ranges",
+            ">mean",
+            ">longest",
+            ">total time",
+            "",
+            "database",
+        )
+        note = (
+            "Since each node started, timed until the first rows. Ranges are the mean of those in which a statement "
+            "committed writes. Open a statement to see its plan."
+        )
         title = f"Statements of all nodes ({len(ordered):,})"
         links = query.sort_links(_ORDERS)
         listing = table(title, heads, rows, "No statement has run yet.", note=note, links=links)

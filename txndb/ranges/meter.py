@@ -1,21 +1,24 @@
-"""Measures a leaseholder's load, and finds the split key that would halve it."""
+"""Measures a leaseholder's load, and finds split keys that would divide it."""
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from txndb.ranges import api
 from txndb.ranges.compat import FREE_ONLY
 from txndb.ranges.demand import Demand
 
-SAMPLES_MAX: Final = 1024
+SAMPLES_MAX: Final = 2048
 SAMPLES_MIN: Final = 32
 SHARE_MIN: Final = 0.25
-"""The smallest share of the requests that each side of a split must get."""
+"""The smallest share of the requests that each piece must get, divided by the number of split keys."""
 CROSSING_MAX: Final = 0.1
-"""The largest share of the requests that may touch both sides: each becomes two after the split."""
+"""The largest share of the requests that may touch several pieces: each becomes several after the split."""
 CROSSING_COMMITS_MAX: Final = 0.05
-"""The largest share of the commits that may touch both sides. Such a commit takes two phases after the split, which
+"""The largest share of the commits that may touch several pieces. Such a commit takes two phases after the split, which
 costs several times as much and holds its locks longer."""
 
 
@@ -35,6 +38,7 @@ class Meter:
         "_every",
         "_read_us",
         "demand",
+        "is_indivisible",
         "load",
         "requests",
         "samples",
@@ -50,6 +54,8 @@ class Meter:
         self.demand = Demand()
         self.load = 0
         """Requests per second, averaged over the last few seconds."""
+        self.is_indivisible = False
+        """Whether the range keeps its node busy, and no split key was found for it."""
         self.samples: list[Sample] | None = None
         """While a split key is sought: the sampled requests, in order of time."""
         self._every = 1
@@ -66,7 +72,7 @@ class Meter:
         return self.load
 
     def begin_sampling(self, *, divides_batches: bool = False) -> None:
-        """Start sampling requests to find a split key, until `cut` is called.
+        """Start sampling requests to find a split key, until `cuts` is called.
 
         With `divides_batches`, a request for a batch of independent statements is sampled as just one of its keys, so
         the split may divide such batches. Otherwise all its keys count, because smaller batches cost more messages and
@@ -92,30 +98,47 @@ class Meter:
             self.samples = self.samples[::3]
             self._every = self._every * 3
 
-    def cut(self) -> bytes | None:
-        """Stop sampling, and return a split key that would roughly halve the load, or None if there is none.
+    def cuts(self, piece_count: int = 2) -> list[bytes]:
+        """Stop sampling, and return split keys that divide the load into at most this many similar pieces.
 
-        The key is chosen from the earlier samples and tested on the later ones. A load that moves, such as ascending
+        Keys are chosen from the earlier samples and tested on the later ones. A load that moves, such as ascending
         inserts, therefore yields no key.
         """
         samples = self.samples or []
         self.samples = None
         if len(samples) < SAMPLES_MIN:
-            return None
+            return []
         earlier = sorted(samples[: len(samples) // 2])
         later = samples[len(samples) // 2 :]
-        for tenths in (5, 6, 4, 7):
-            cut = earlier[len(earlier) * tenths // 10].low
-            left = sum(sample.high < cut for sample in later) / len(later)
-            right = sum(sample.low >= cut for sample in later) / len(later)
-            commits = [sample.low < cut <= sample.high for sample in samples if sample.is_commit]
+        commits = [sample for sample in samples if sample.is_commit]
+        for cuts in _candidates(earlier, min(piece_count, len(samples) // SAMPLES_MIN * 2)):
+            pieces = Counter(_piece_of(sample, cuts) for sample in later)
+            smallest = min(pieces[piece] for piece in range(len(cuts) + 1))
+            crossing_commits = sum(_piece_of(sample, cuts) is None for sample in commits)
             if (
-                min(left, right) >= SHARE_MIN
-                and 1 - left - right <= CROSSING_MAX
-                and sum(commits) <= CROSSING_COMMITS_MAX * len(commits)
+                smallest >= SHARE_MIN * len(later) / len(cuts)
+                and pieces[None] <= CROSSING_MAX * len(later)
+                and crossing_commits <= CROSSING_COMMITS_MAX * len(commits)
             ):
-                return cut
-        return None
+                return cuts
+        return []
+
+
+def _candidates(ordered: list[Sample], piece_count: int) -> Iterator[list[bytes]]:
+    """Yield lists of split keys, for ever fewer pieces."""
+    while piece_count > 2:
+        cuts = {ordered[len(ordered) * place // piece_count].low for place in range(1, piece_count)}
+        if cuts := cuts - {ordered[0].low}:
+            yield sorted(cuts)
+        piece_count //= 2
+    for tenths in (5, 6, 4, 7):
+        yield [ordered[len(ordered) * tenths // 10].low]
+
+
+def _piece_of(sample: Sample, cuts: list[bytes]) -> int | None:
+    """Return the number of the piece that has all keys of a request, or None if they lie in several."""
+    piece = bisect_right(cuts, sample.low)
+    return piece if piece == bisect_right(cuts, sample.high) else None
 
 
 def _is_batch(request: api.Request) -> bool:

@@ -53,6 +53,7 @@ from txndb.ranges.outputs import (
 )
 from txndb.ranges.pacing import SLOW_ENTRIES_MAX, ResolvePacer
 from txndb.ranges.pages import PageLru
+from txndb.ranges.processor_time import ProcessorTime
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
@@ -202,6 +203,10 @@ class Replica:
         self.is_sending_snapshot = False
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8), or 0 for no limit."""
+        self.lease_time = ProcessorTime(clock.source)
+        """The work that moves with the lease: requests, and the followers' answers."""
+        self.replica_time = ProcessorTime(clock.source)
+        """The work that every replica has: receiving and applying entries."""
         raft.handover_payload = self._handover_payload
         self._room = room
         self._clock = clock
@@ -312,7 +317,7 @@ class Replica:
             meter.demand.requests[handle[0] if type(handle) is tuple else node_of(self.replica_id)] += 1
         if meter.samples is not None:
             meter.sample(request)
-        return leaseholder.handle(request, handle)
+        return self.lease_time.measure(leaseholder.handle, request, handle)
 
     def _serves_while_withheld(self, request: api.Request) -> bool:
         if isinstance(request, api.Recover | api.Fence):
@@ -329,7 +334,8 @@ class Replica:
         """Pass a message from another replica to Raft. If it transfers the lease, keep the locks that come with it."""
         if isinstance(message, TimeoutNow) and message.payload and message.term >= self.raft.term:
             self._receive_handover(message)
-        self.raft.step(message, self._clock.source.monotonic_us())
+        work = self.replica_time if self.leaseholder is None else self.lease_time
+        work.measure(self.raft.step, message, self._clock.source.monotonic_us())
         self.out.append(RAFT_READY)
         if self.leaseholder is not None and not self._stop_if_deposed(self.leaseholder):
             self.leaseholder.on_lease()
@@ -429,6 +435,7 @@ class Replica:
         if leaseholder is not None and (not leads or leaseholder.term != soft.term):
             self._stop(leaseholder)
         if leads and self.leaseholder is None and self.state is not None:
+            self.lease_time = ProcessorTime(self._clock.source)
             self.leaseholder = Leaseholder(
                 leadership=self,
                 pacer=self._room.pacer,
@@ -454,7 +461,7 @@ class Replica:
                 f"range {self.range_id}: cannot apply log entries to an uninitialized replica"
             )
         generation = state.descriptor.generation
-        effects = apply_entries(state, entries)
+        effects = self.replica_time.measure(apply_entries, state, entries)
         self._pace_applies(state)
         leaseholder = self.leaseholder
         for effect in effects:
@@ -492,6 +499,8 @@ class Replica:
     def _on_split(self, leaseholder: Leaseholder | None, effect: Effect) -> None:
         right = effect.right
         assert right is not None
+        self.lease_time.restart()
+        self.replica_time.restart()
         handover = None
         if leaseholder is not None and leaseholder.serving:
             handover = leaseholder.on_split_applied(right, RAFT_INITIAL_TERM + 1)

@@ -168,5 +168,7 @@ class Since:
     """A new leader fetches a large lock table from its predecessor (rule L4)."""
     DISK_RESERVE: Final = 15
     """Replicas with full disks accept changes of the catalog, and leaders delete dropped data on request."""
+    PROCESSOR_TIME: Final = 15
+    """Members report the processor time of their ranges, and placement evens it out (rule N10)."""
     GROUPS: Final = 15
     """Tablespaces are stored, and their tables share buckets (rule N1)."""

@@ -50,6 +50,9 @@ class SystemTime(TimeSource):
     def processor_us(self) -> int:
         return time.process_time_ns() // 1000
 
+    def thread_us(self) -> int:
+        return time.thread_time_ns() // 1000
+
     def error_us(self, off_host: bool = False) -> int:
         return self._kernel_error_us() if self._fixed_us is None else self._fixed_us
 

@@ -109,6 +109,7 @@ SHARD_SHARE: Final = 0.12
 COLOCATE: Final = "colocate"
 """The operator action that tests groups. A run that has it puts every eligible table into one during setup."""
 COLOCATE_SHARE: Final = 0.12
+PROCESSOR_TIME_SHARE: Final = 0.1
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
@@ -359,6 +360,7 @@ def draw_options(
     options = (
         _with_group(options, always=colocates) if sql and (colocates or DATABASE in allowed) else options
     )
+    options = _with_processor_time(options) if sql else options
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
     return _with_regions(options, used) if sql else options
 
@@ -436,6 +438,13 @@ def _with_group(options: WorldOptions, *, always: bool) -> WorldOptions:
         database_kinds=options.database_kinds + (COLOCATE,) * max(1, len(options.database_kinds) // 2),
         database_every_us=min(options.database_every_us, 600_000),
     )
+
+
+def _with_processor_time(options: WorldOptions) -> WorldOptions:
+    """Let the replicas' work seem to take processor time in some runs, so that placement acts on it (rule N10)."""
+    if derive(options.seed, "processor time").random() >= PROCESSOR_TIME_SHARE:
+        return options
+    return msgspec.structs.replace(options, clock=msgspec.structs.replace(options.clock, work_us=1_000))
 
 
 def _with_sharding(options: WorldOptions) -> WorldOptions:

@@ -245,6 +245,13 @@ class Txn(ReadView, Protocol):
         """How long the commit waited for the clock after it was replicated, or 0 before the commit."""
 
     @property
+    def committed_range_count(self) -> int:
+        """How many ranges took part in the commit, or 0 unless it has committed writes."""
+
+    async def count_ranges(self) -> int:
+        """Return the number of ranges in which the transaction has locks or writes so far."""
+
+    @property
     def start_wall_us(self) -> int:
         """The wall time at which the attempt started, for now() and CURRENT_TIMESTAMP."""
 

@@ -72,6 +72,8 @@ class Attempt:
         """The task that releases the locks after the attempt has ended."""
         self.commit_wait_us = 0
         """The part of commit wait that did not overlap with replication."""
+        self.committed_range_count = 0
+        """The number of ranges that took part in the commit of its writes."""
 
     @property
     def can_commit(self) -> bool:

@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from txndb.clock import Clock
+from txndb.encoding.keys import KEY_MAX
 from txndb.errors import LockTimeoutError
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
@@ -291,6 +292,21 @@ class Transaction:
     @property
     def commit_wait_us(self) -> int:
         return self.attempt.commit_wait_us
+
+    @property
+    def committed_range_count(self) -> int:
+        return self.attempt.committed_range_count
+
+    async def count_ranges(self) -> int:
+        sender = self._gateway.sender
+        range_ids = set(self.attempt.footprint.range_ids)
+        end = b""
+        while (key := self.attempt.buffer.first_key(end, KEY_MAX)) is not None:
+            descriptor = await sender.route(key, sender.deadline_us())
+            range_ids.add(descriptor.range_id)
+            end = descriptor.end
+            await asyncio.sleep(0)
+        return len(range_ids)
 
     async def rollback(self) -> None:
         self.attempt.free_memory()

@@ -89,6 +89,11 @@ class LockFootprint:
     def record_count(self) -> int:
         return len(self.spans) + len(self.exclusive) + len(self.shared)
 
+    @property
+    def range_ids(self) -> Iterable[RangeId]:
+        """The ranges that have granted locks."""
+        return self._tokens.keys()
+
     def token_for(self, descriptor: RangeDescriptor) -> Token:
         """Return the token that identifies the transaction's locks in a range, or `NO_TOKEN` if it has none there."""
         cached = self._tokens.get(descriptor.range_id)

@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, choose_change, choose_leader
+from txndb.cluster.placement.load import Level, RangeLoad
 from txndb.cluster.policy import Zone
 from txndb.ranges import api
 from txndb.ranges.compat import FREE_ONLY
@@ -58,12 +59,16 @@ def test_no_split_key_is_chosen_if_none_would_divide_the_load(keys):
 
 
 def split_key_for(requests, **options):
+    return next(iter(sampled(requests, **options).cuts()), None)
+
+
+def sampled(requests, **options):
     meter = Meter(0)
     meter.begin_sampling(**options)
     for request in requests:
         meter.requests += 1
         meter.sample(request)
-    return meter.cut()
+    return meter
 
 
 @pytest.mark.parametrize("crossing", [False, True])
@@ -118,23 +123,27 @@ def test_allocator_converges_to_one_replica_per_site(seed):
         NodeView(n, (f"site={n % 3}",), live=True, is_eligible=True) for n in range(1, rng.randint(4, 9))
     ]
     ranges = [
-        (rng.sample(nodes, rng.randint(1, len(nodes))), rng.choice((0, 0, 10, 300, 2000))) for _ in range(20)
+        (rng.sample(nodes, rng.randint(1, len(nodes))), rng.choice((0, 0, 1_000, 30_000, 200_000)))
+        for _ in range(20)
     ]
 
     def step(voters, load):
         """Apply one allocator decision to a range led by its first voter. Return whether anything changed."""
         for node in nodes:
             led = [range_load for holders, range_load in ranges if holders[0] is node]
-            node.replicas, node.leases, node.load = (
+            node.replicas, node.leases, node.lease_us = (
                 sum(node in holders for holders, _ in ranges),
                 len(led),
                 sum(led),
             )
+        level = Level.of([node.lease_us for node in nodes])
         if change := choose_change(voters, [n for n in nodes if n not in voters], Zone(), balance=True):
             voters[:] = [n for n in voters if n.node != change.remove] + [
                 n for n in nodes if n.node == change.add
             ]
-        elif successor := choose_leader(voters[0], voters[1:], Zone(), load, balance=True):
+        elif successor := choose_leader(
+            voters[0], voters[1:], Zone(), RangeLoad(load, leases=level), balance=True
+        ):
             voters.sort(key=lambda node: node is not successor)
         return bool(change or successor)
 
@@ -144,10 +153,13 @@ def test_allocator_converges_to_one_replica_per_site(seed):
 
 def test_busy_node_transfers_a_range_lease_away_even_when_lease_counts_are_equal():
     busy, idle = (
-        NodeView(n, live=True, is_eligible=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0))
+        NodeView(n, live=True, is_eligible=True, leases=2, lease_us=us) for n, us in ((1, 200_000), (2, 0))
     )
-    assert [choose_leader(busy, [idle], Zone(), load, balance=True) for load in (0, 1000, 2000)] == [
-        None,
-        idle,
-        None,
-    ]
+    loads = (RangeLoad(us, leases=Level(100_000)) for us in (0, 100_000, 200_000))
+    assert [choose_leader(busy, [idle], Zone(), load, balance=True) for load in loads] == [None, idle, None]
+
+
+def test_evenly_loaded_range_is_divided_into_many_pieces_at_once():
+    rng = Random(1)
+    meter = sampled(commit_of([b"%05d" % rng.randrange(9000)]) for _ in range(2000))
+    assert [round(int(cut), -3) for cut in meter.cuts(9)] == list(range(1000, 9000, 1000))

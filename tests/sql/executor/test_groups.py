@@ -284,8 +284,9 @@ def test_a_tablespace_has_an_owner_and_privileges():
         await keeper.execute("GRANT CREATE ON TABLESPACE h TO guest")
         await keeper.execute("COMMENT ON TABLESPACE h IS 'tenants'")
         await guest.execute(create)
-        shown = """SELECT spcowner::regrole::text, spcacl::text, spcoptions::text, shobj_description(oid, 'pg_tablespace'),
-            has_tablespace_privilege('guest', oid, 'CREATE') FROM pg_tablespace WHERE spcname = 'h'"""
+        shown = """SELECT spcowner::regrole::text, spcacl::text, spcoptions::text,
+            shobj_description(oid, 'pg_tablespace'), has_tablespace_privilege('guest', oid, 'CREATE')
+            FROM pg_tablespace WHERE spcname = 'h'"""
         assert await rows(root, shown) == [
             ("keeper", "{keeper=C/keeper,guest=C/keeper}", "{bucket_count=4}", "tenants", True)
         ]

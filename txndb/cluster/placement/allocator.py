@@ -2,14 +2,15 @@
 
 A set of voters is scored by its problems, worst first: replicas on nodes that are dead or leaving, replicas that share
 a machine, unmet zone constraints, replicas that share a locality. A change must improve the score, or keep it equal and
-improve the balance: of disk use (`txndb.cluster.placement.disks`), or else of the number of replicas. It never adds a
-second replica to a machine (G16). No state is held between two choices, so a new leader continues where the old one
-stopped.
+improve the balance: of processor time (`txndb.cluster.placement.load`), of disk use (`txndb.cluster.placement.disks`),
+or else of the number of replicas. It never adds a second replica to a machine (G16). No state is held between two
+choices, so a new leader continues where the old one stopped.
 """
 
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 from typing import Final, NamedTuple
@@ -18,6 +19,7 @@ import msgspec
 
 from txndb.cluster.machines import machine_of
 from txndb.cluster.placement.disks import DiskUse, allows_move, needs_move
+from txndb.cluster.placement.load import RangeLoad
 from txndb.cluster.policy import Zone, meets
 from txndb.primitives.ids import NodeId
 from txndb.raft.quorum import majority_value
@@ -25,8 +27,6 @@ from txndb.raft.quorum import majority_value
 NO_NODE: Final = NodeId(0)
 TIERS_MAX: Final = 6
 MARGIN_PERCENT: Final = 5
-LOAD_MIN: Final = 200
-"""The smallest difference in load between two nodes, in requests a second, for which a lease moves."""
 
 
 class NodeView(msgspec.Struct):
@@ -48,11 +48,21 @@ class NodeView(msgspec.Struct):
     replicas: int = 0
     leases: int = 0
     load: int = 0
+    """The requests per second for its leases."""
     disk: DiskUse = DiskUse()
+    lease_us: int = 0
+    replica_us: int = 0
+    local_lease_us: int = 0
+    group_replicas: Counter[int] = msgspec.field(default_factory=Counter)
+    group_leases: Counter[int] = msgspec.field(default_factory=Counter)
 
     @property
     def machine(self) -> str | NodeId:
         return machine_of(self.node, self.locality)
+
+    @property
+    def region(self) -> str:
+        return next((tier for tier in self.locality if tier.startswith("region=")), "")
 
 
 class Reason(enum.IntEnum):
@@ -62,7 +72,8 @@ class Reason(enum.IntEnum):
     DECOMMISSION = 1
     ZONE = 2
     MERGE = 3
-    BALANCE = 4
+    LOAD = 4
+    BALANCE = 5
 
 
 class ReplicaChange(NamedTuple):
@@ -109,15 +120,34 @@ def is_uneven(more: int, fewer: int) -> bool:
     return more - fewer >= max(2, more * MARGIN_PERCENT // 100)
 
 
+def evens_counts(more: int, fewer: int, more_in_group: int, fewer_in_group: int, group_id: int) -> bool:
+    """Like `is_uneven`, but a group's own counts come first (rule N6)."""
+    if not group_id:
+        return is_uneven(more, fewer)
+    return is_uneven(more_in_group, fewer_in_group) or (
+        more_in_group > fewer_in_group and is_uneven(more, fewer)
+    )
+
+
 def choose_change(
-    voters: Sequence[NodeView], others: Sequence[NodeView], zone: Zone, *, balance: bool, range_bytes: int = 0
+    voters: Sequence[NodeView],
+    others: Sequence[NodeView],
+    zone: Zone,
+    *,
+    balance: bool,
+    range_bytes: int = 0,
+    load: RangeLoad = RangeLoad(),
 ) -> ReplicaChange | None:
     """Return the next replica change for a range with these voters, or None. `others` are the nodes that might be
     added.
     """
     if not _has_quorum(voters):
         return None
-    candidates = [view for view in _best_of_each_locality(others, range_bytes) if zone.admits(view.locality)]
+    candidates = [
+        view
+        for view in _best_of_each_locality(others, range_bytes, load.group_id)
+        if zone.admits(view.locality)
+    ]
     if len(voters) > zone.num_replicas:
         removed = min(
             voters,
@@ -136,10 +166,10 @@ def choose_change(
             key=lambda view: (penalty([*voters, view], zone), view.disk.pressure(range_bytes), view.replicas),
         )
         return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
-    return _choose_swap(voters, candidates, zone, range_bytes, balance=balance)
+    return _choose_swap(voters, candidates, zone, range_bytes, load, balance=balance)
 
 
-def _best_of_each_locality(nodes: Sequence[NodeView], range_bytes: int) -> list[NodeView]:
+def _best_of_each_locality(nodes: Sequence[NodeView], range_bytes: int, group_id: int) -> list[NodeView]:
     """Return, for each locality, the eligible node with the fewest replicas among those with plenty of disk space, or
     else the one with the emptiest disk.
 
@@ -149,28 +179,46 @@ def _best_of_each_locality(nodes: Sequence[NodeView], range_bytes: int) -> list[
     best: dict[tuple[str, ...], NodeView] = {}
     for view in sorted(
         (view for view in nodes if view.is_eligible),
-        key=lambda view: (view.disk.pressure(range_bytes), view.receiving, view.replicas),
+        key=lambda view: (
+            view.disk.pressure(range_bytes),
+            view.receiving,
+            view.group_replicas[group_id],
+            view.replicas,
+        ),
     ):
         best.setdefault(view.locality, view)
     return list(best.values())
 
 
-def _improves_balance(removed: NodeView, added: NodeView, range_bytes: int) -> bool:
-    return allows_move(removed.disk, added.disk, range_bytes) and (
-        is_uneven(removed.replicas, added.replicas)
-        or needs_move(removed.disk, added.disk, range_bytes, removed.replicas)
+def _improves_balance(removed: NodeView, added: NodeView, range_bytes: int, load: RangeLoad) -> bool:
+    if not allows_move(removed.disk, added.disk, range_bytes):
+        return False
+    if needs_move(removed.disk, added.disk, range_bytes, removed.replicas):
+        return True
+    in_group = removed.group_replicas[load.group_id], added.group_replicas[load.group_id]
+    return (
+        evens_counts(removed.replicas, added.replicas, *in_group, load.group_id)
+        and load.replicas.admits(load.replica_us, removed.replica_us, added.replica_us)
+        and (load.is_idle or removed.node != load.main_gateway)
     )
 
 
 def _choose_swap(
-    voters: Sequence[NodeView], candidates: Sequence[NodeView], zone: Zone, range_bytes: int, *, balance: bool
+    voters: Sequence[NodeView],
+    candidates: Sequence[NodeView],
+    zone: Zone,
+    range_bytes: int,
+    load: RangeLoad,
+    *,
+    balance: bool,
 ) -> ReplicaChange | None:
-    def score_after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], float, bool, int]:
+    def score_after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], float, bool, int, int]:
         removed, added = swap
         return (
             penalty([*_other_voters(voters, removed), added], zone),
             added.disk.pressure(range_bytes) - removed.disk.pressure(),
             added.receiving,
+            added.group_replicas[load.group_id] - removed.group_replicas[load.group_id],
             added.replicas - removed.replicas,
         )
 
@@ -191,7 +239,7 @@ def _choose_swap(
     penalty_after = score_after((removed, added))[0]
     if penalty_after < penalty_before:
         return ReplicaChange(Reason.ZONE, added.node, removed.node)
-    balancing = [swap for swap in swaps if balance and _improves_balance(*swap, range_bytes)]
+    balancing = [swap for swap in swaps if balance and _improves_balance(*swap, range_bytes, load)]
     best = min(balancing, key=score_after, default=None)
     if best is None or score_after(best)[0] != penalty_before:
         return None
@@ -214,55 +262,103 @@ def change_towards(
     return ReplicaChange(Reason.MERGE, swaps[0][1].node, swaps[0][0].node)
 
 
-def choose_leader(
-    me: NodeView,
+def choose_change_for_load(
+    leader: NodeView,
+    followers: Sequence[NodeView],
     others: Sequence[NodeView],
     zone: Zone,
-    load: int,
-    *,
-    balance: bool,
-    main_gateway: NodeId | None = None,
-) -> NodeView | None:
-    """Choose the voter that should take over the lease of a range with this load, if any.
-
-    Fitness comes first, then the zone's preferences, the gateway that sends most of the requests, and balance.
-    """
-
-    def rank(view: NodeView) -> tuple[bool, int]:
-        preferred = (
-            place for place, demands in enumerate(zone.lease_preferences) if meets(view.locality, demands)
-        )
-        return view.is_unfit, next(preferred, len(zone.lease_preferences))
-
-    candidates = sorted(
-        (view for view in others if view.is_eligible), key=lambda view: (rank(view), view.leases, view.load)
-    )
-    if candidates and (not me.is_eligible or rank(candidates[0]) < rank(me)):
-        return candidates[0]
-    if not balance:
+    range_bytes: int,
+    load: RangeLoad,
+) -> ReplicaChange | None:
+    """Return a move of a follower that makes way for the lease, or else one that relieves the follower's node."""
+    voters = [leader, *followers]
+    if not all(voter.live for voter in voters):
         return None
-    for view in (me, *candidates):
-        if view.node == main_gateway and view.has_spare_capacity and rank(view) == rank(me):
-            return None if view is me else view
-    for view in candidates:
-        if rank(view) == rank(me):
-            if is_uneven(me.leases, view.leases) and not _should_shed(view.load + load, me.load - load, load):
-                return view
-            if view.leases <= me.leases and _should_shed(me.load, view.load, load):
-                return view
+    wanted = choose_leader_for_load(leader, followers, zone, load) or choose_leader_for_load(
+        leader, others, zone, load
+    )
+    for added in sorted(
+        (view for view in others if view.is_eligible), key=lambda view: (view is not wanted, view.replica_us)
+    ):
+        for removed in sorted(followers, key=lambda view: -view.replica_us):
+            relieves = load.replicas.should_move(load.replica_us, removed.replica_us, added.replica_us)
+            staying = _other_voters(voters, removed)
+            if (
+                (
+                    added is wanted
+                    or (relieves and removed is not wanted and removed.node != load.main_gateway)
+                )
+                and zone.admits(added.locality)
+                and fits(added, staying)
+                and allows_move(removed.disk, added.disk, range_bytes)
+                and penalty([*staying, added], zone) == penalty(voters, zone)
+            ):
+                return ReplicaChange(Reason.LOAD, added.node, removed.node)
     return None
 
 
-def _should_shed(source_load: int, target_load: int, range_load: int) -> bool:
-    """Return whether to move a range's lease from the source node to the target in order to balance load.
+def choose_leader(
+    me: NodeView, others: Sequence[NodeView], zone: Zone, load: RangeLoad, *, balance: bool
+) -> NodeView | None:
+    """Choose the voter that should take over the lease of a range, if any.
 
-    The source must be much busier, and the range's load must be between 1/20 and 2/3 of the difference.
+    Fitness comes first, then the zone's preferences, the main gateway, processor time, and the number of leases.
     """
-    difference = source_load - target_load
-    return (
-        difference > max(LOAD_MIN, source_load * 3 // 5)
-        and difference // 20 < range_load < difference * 2 // 3
+    group_id = load.group_id
+    candidates = sorted(
+        (view for view in others if view.is_eligible),
+        key=lambda view: (_rank(view, zone), view.group_leases[group_id], view.leases, view.load),
     )
+    if candidates and (not me.is_eligible or _rank(candidates[0], zone) < _rank(me, zone)):
+        return candidates[0]
+    if not balance:
+        return None
+    if (successor := choose_leader_for_load(me, candidates, zone, load)) or _serves_own_clients(me, load):
+        return successor
+    for view in candidates:
+        in_group = me.group_leases[group_id], view.group_leases[group_id]
+        if (
+            _rank(view, zone) == _rank(me, zone)
+            and evens_counts(me.leases, view.leases, *in_group, group_id)
+            and load.leases.admits(load.lease_us, me.lease_us, view.lease_us)
+        ):
+            return view
+    return None
+
+
+def choose_leader_for_load(
+    me: NodeView, nodes: Sequence[NodeView], zone: Zone, load: RangeLoad
+) -> NodeView | None:
+    """Choose the range's main gateway if it can take the lease, or else the node that would best relieve this one."""
+    equals = [view for view in nodes if view.is_eligible and _rank(view, zone) == _rank(me, zone)]
+    for view in equals:
+        if _serves_own_clients(view, load) and (
+            view.local_lease_us + load.lease_us <= 0.9 * load.gateway_allowance_us
+            or view.region != me.region
+            or load.leases.admits(load.lease_us, me.lease_us, view.local_lease_us)
+        ):
+            return view
+    source_us = me.lease_us
+    if _serves_own_clients(me, load):
+        # The leases for other nodes' clients go first.
+        source_us = me.local_lease_us
+        equals = [
+            view for view in equals if view.region == me.region and source_us > load.gateway_allowance_us
+        ]
+    best = min(equals, key=lambda view: view.lease_us, default=None)
+    return best if best and load.leases.should_move(load.lease_us, source_us, best.lease_us) else None
+
+
+def _serves_own_clients(view: NodeView, load: RangeLoad) -> bool:
+    return view.node == load.main_gateway and view.has_spare_capacity
+
+
+def _rank(view: NodeView, zone: Zone) -> tuple[bool, int]:
+    """Return how well a node suits a lease, apart from load. Lower is better."""
+    preferred = (
+        place for place, demands in enumerate(zone.lease_preferences) if meets(view.locality, demands)
+    )
+    return view.is_unfit, next(preferred, len(zone.lease_preferences))
 
 
 def _other_voters(voters: Sequence[NodeView], excluded: NodeView) -> list[NodeView]:

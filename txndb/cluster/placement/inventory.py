@@ -31,6 +31,10 @@ class ReplicaReport(msgspec.Struct, array_like=True):
     leads: bool = False
     size_bytes: int = 0
     load: int = 0
+    processor_us: int = 0
+    """The processor time per second that the range takes at its leaseholder (rule N10)."""
+    is_indivisible: bool = False
+    """Whether it keeps that node busy, and cannot be split."""
 
 
 class OperationKind(StrEnum):
@@ -71,6 +75,8 @@ def report_replica(replica: Replica) -> ReplicaReport:
     if replica.leaseholder is not None:
         report.leads = True
         report.load = replica.leaseholder.meter.load
+        report.processor_us = replica.lease_time.rate_us + replica.replica_time.rate_us
+        report.is_indivisible = replica.leaseholder.meter.is_indivisible
     return report
 
 

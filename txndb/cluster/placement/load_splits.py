@@ -1,4 +1,4 @@
-"""Splits for placement: at the boundaries of zones, and at the key that halves a busy range's load."""
+"""Splits for placement: at the boundaries of zones, and at keys that divide a busy range's load (rule N10)."""
 
 from __future__ import annotations
 
@@ -7,14 +7,28 @@ from bisect import bisect_right
 from enum import StrEnum
 from typing import Final
 
+from txndb.cluster.placement.store_pool import StorePool, levels_of
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.primitives.ids import RangeId
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
+from txndb.releases.versions import Since
 
 SAMPLING_S = 10.0
 """A range must stay busy this long to be split."""
+SPLIT_US_MIN: Final = 30_000
+"""A range is split if its lease takes more processor time per second than this, and more than a node's fair share."""
+PIECES_PER_NODE: Final = 2
+"""Its pieces are then so small that this many make up a node's share."""
+PIECES_MAX: Final = 32
+PIECE_US_MIN: Final = 3_000
+SATURATING_US: Final = 150_000
+"""A range whose measured steps take this much keeps its node busy. Messages and the log cost about twice as much."""
+ADVICE: Final = (
+    "keeps its node busy and cannot be split, because its commits would span both halves or its load lies on few "
+    "keys. If transactions each serve one tenant, co-locate their tables with CREATE TABLESPACE"
+)
 COLD_SHARE: Final = 10
 """A range is cold if its load is at most `range_split_load` divided by this."""
 COLD_LOAD_MAX: Final = 150
@@ -36,8 +50,9 @@ def is_cold(node: NodeRole, load: int) -> bool:
 class LoadSplitter:
     """Splits the ranges that one node leads by load and at zone boundaries."""
 
-    def __init__(self, node: NodeRole) -> None:
+    def __init__(self, node: NodeRole, store_pool: StorePool) -> None:
         self._node = node
+        self._store_pool = store_pool
         self.splitting: dict[RangeId, SplitReason] = {}
         """The ranges being split, each with the reason."""
 
@@ -46,14 +61,14 @@ class LoadSplitter:
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         boundaries = node.policy.boundaries()
-        load_max = node.policy.settings.range_split_load
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None:
                 continue
             descriptor = holder.state.descriptor
             load = holder.meter.read(now_us)
-            if load and not is_cold(node, load):
+            holder.meter.is_indivisible &= _whole_us(replica) > SATURATING_US // 2
+            if load and (not is_cold(node, load) or replica.lease_time.rate_us > PIECE_US_MIN // 2):
                 holder.meter.warm_us = now_us
             position = bisect_right(boundaries, descriptor.start)
             boundary = (
@@ -61,26 +76,55 @@ class LoadSplitter:
                 if position < len(boundaries) and boundaries[position] < descriptor.end
                 else None
             )
-            busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
-            if (boundary or busy) and descriptor.range_id not in self.splitting:
+            if descriptor.range_id not in self.splitting and (boundary or self._piece_count(replica) > 1):
                 self.splitting[descriptor.range_id] = SplitReason.ZONE if boundary else SplitReason.LOAD
-                node.spawn(self._split_range(holder, boundary), f"split r{descriptor.range_id}")
+                node.spawn(self._split_range(replica, holder, boundary), f"split r{descriptor.range_id}")
 
-    async def _split_range(self, holder: Leaseholder, boundary: bytes | None) -> None:
+    def _piece_count(self, replica: Replica) -> int:
+        """Return into how many pieces a range should be split for its load."""
+        node = self._node
+        load_max = node.policy.settings.range_split_load
+        if not load_max or not node.live_peers or replica.leaseholder is None:
+            return 1  # A single node has no peer to take a piece.
+        meter = replica.leaseholder.meter
+        lease_us = replica.lease_time.rate_us
+        count = 2 if meter.load > load_max else 1
+        # The work of one gateway's clients is bound to that node, and more ranges would add to it.
+        has_one_gateway = meter.demand.main_gateway is not None
+        if lease_us < SPLIT_US_MIN or has_one_gateway or node.version_in_use < Since.PROCESSOR_TIME:
+            return count
+        share_us = max(1, levels_of(self._store_pool.views())[0].mean_us)
+        if lease_us <= share_us:
+            return count
+        return min(PIECES_PER_NODE * lease_us // share_us, lease_us // PIECE_US_MIN, PIECES_MAX)
+
+    async def _split_range(self, replica: Replica, holder: Leaseholder, boundary: bytes | None) -> None:
         range_id = holder.state.range_id
         try:
-            split_key = boundary or await self._find_split_key(holder)
-            if split_key is not None and holder.serving and not holder.has_long_transaction():
+            split_keys = [boundary] if boundary else await self._find_split_keys(replica, holder)
+            # From right to left, each split is one of this range, so none waits for a new range's election.
+            for split_key in reversed(split_keys):
+                if not holder.serving or holder.has_long_transaction():
+                    return
                 await self._node.split_queue.split(split_key, mergeable=True)
                 holder.meter.load //= 2
                 self._node.env.event(f"split range {range_id} (reason: {self.splitting[range_id]})")
         finally:
             del self.splitting[range_id]
 
-    async def _find_split_key(self, holder: Leaseholder) -> bytes | None:
+    async def _find_split_keys(self, replica: Replica, holder: Leaseholder) -> list[bytes]:
         has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
         holder.meter.begin_sampling(divides_batches=has_other_nodes)
         await asyncio.sleep(SAMPLING_S)
-        split_key = holder.meter.cut()
-        is_still_busy = 0 < self._node.policy.settings.range_split_load < holder.meter.load
-        return split_key if is_still_busy and split_key is not None and split_key > TABLES else None
+        piece_count = self._piece_count(replica)
+        split_keys = [key for key in holder.meter.cuts(piece_count) if key > TABLES]
+        if piece_count == 1:
+            return []
+        if not split_keys and _whole_us(replica) > SATURATING_US and not holder.meter.is_indivisible:
+            holder.meter.is_indivisible = True
+            self._node.env.event(f"range {replica.range_id} {ADVICE}")
+        return split_keys
+
+
+def _whole_us(replica: Replica) -> int:
+    return replica.lease_time.rate_us + replica.replica_time.rate_us

@@ -15,7 +15,7 @@ from txndb.cluster.placement.inventory import (
     report_replica,
 )
 from txndb.cluster.placement.keeper import PolicyKeeper
-from txndb.cluster.placement.leases import spread_leases
+from txndb.cluster.placement.leases import LeaseBalancer
 from txndb.cluster.placement.load_splits import LoadSplitter
 from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.cluster.placement.replicate_queue import ReplicateQueue, describe
@@ -45,7 +45,8 @@ class Placement:
         self.store_pool = StorePool(node, self.keeper)
         self._fitness = Fitness(node)
         self.replicate_queue = ReplicateQueue(node, self.store_pool)
-        self.load_splitter = LoadSplitter(node)
+        self.load_splitter = LoadSplitter(node, self.store_pool)
+        self._lease_balancer = LeaseBalancer(node)
         self.merger = MergeQueue(node, self.replicate_queue, self.store_pool)
         self.decommissioner = Decommissioner(node, self.keeper, self.store_pool)
         self.replica_gc = ReplicaGC(node)
@@ -123,8 +124,7 @@ class Placement:
             busy = self.merger.merging | self.replicate_queue.changing.keys()
             views = self.store_pool.views()
             keeps_leases = views[self._node.node].is_eligible
-            spread_leases(
-                self._node,
+            self._lease_balancer.run(
                 [replica for replica in leaders if not keeps_leases or replica.range_id not in busy],
                 views,
             )

@@ -21,19 +21,23 @@ from txndb.cluster.placement.allocator import (
     ReplicaChange,
     change_towards,
     choose_change,
+    choose_change_for_load,
     views_of,
 )
 from txndb.cluster.placement.disks import DiskUse
+from txndb.cluster.placement.leases import SETTLED_US
+from txndb.cluster.placement.load import RangeLoad
 from txndb.cluster.placement.setbacks import Setbacks
-from txndb.cluster.placement.store_pool import StorePool
+from txndb.cluster.placement.store_pool import StorePool, group_of, levels_of, load_of
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
-from txndb.raft.types import Config
+from txndb.raft.types import NEVER_US, Config
 from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.replica import Replica
+from txndb.releases.versions import Since
 
 CHANGES_MAX: Final = 2
 """The limit on concurrent changes. With two, a slow change does not delay a repair. At most one is for balance."""
@@ -41,6 +45,10 @@ LEARNER_TIMEOUT_US: Final = 8_000_000
 """A learner is dropped once its node has been unresponsive for this long. A shorter outage only pauses its snapshot."""
 BALANCE_EVERY_US: Final = 900_000
 """The pause between changes for balance, so that the reports reflect one before the next is chosen."""
+SETTLING_US_PER_SQUARED_ID: Final = 20_000
+"""A range that has used n replica ids waits n² times this before it moves for load, so that its ids last for years."""
+SETTLING_COPIES: Final = 10
+"""It also waits this many times as long as a copy of it takes."""
 SEQUENCES_SPARED: Final = 1_000
 """How many of a range's finite supply of replica ids are reserved for necessary changes, not rebalancing or merges."""
 REMINDER_DELAYS_US: Final = (5_000_000, 15_000_000, 45_000_000)
@@ -62,6 +70,8 @@ class ReplicateQueue:
         """
         self.changed_count = 0
         self._last_change_end_us = 0
+        self._changed_us: dict[RangeId, int] = {}
+        """When the last change of each range that this node leads ended."""
         self._setbacks = Setbacks()
         self._reminders: list[tuple[int, RangeId, NodeId]] = []
         """A heap of the times at which to send a range's descriptor to a node that was removed from it."""
@@ -89,7 +99,9 @@ class ReplicateQueue:
         unreliable = self._setbacks.skipped(now_us, ids_are_short=True)
         # Each leader lists the nodes starting at its own id, so that leaders break ties differently.
         ring = sorted(views.values(), key=lambda view: view.node < self._node.node)
-        choices: dict[tuple[tuple[NodeId, ...], Zone, int, bool], ReplicaChange | None] = {}
+        levels = levels_of(views)
+        self._changed_us = {one.range_id: self._changed_us.get(one.range_id, 0) for one in leaders}
+        choices: dict[tuple[tuple[NodeId, ...], Zone, int, bool, RangeLoad], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
             holder = replica.leaseholder
@@ -104,14 +116,15 @@ class ReplicateQueue:
             nodes = descriptor.nodes()
             range_bytes = _rounded_size(replica)
             ids_are_short = SEQUENCE_MAX - descriptor.next_sequence < SEQUENCES_SPARED
-            situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short)
+            load = load_of(replica, levels)
+            situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short, load)
             if situation not in choices:
                 excluded = {*nodes, *unreliable} if ids_are_short else nodes
                 choices[situation] = self._choose(
-                    descriptor, views, [view for view in ring if view.node not in excluded], range_bytes
+                    replica, views, [view for view in ring if view.node not in excluded], load
                 )
             if change := self._pinned_change(descriptor, views, choices[situation]):
-                due.append((_urgency(descriptor, change, views), replica, change))
+                due.append((_urgency(descriptor, change, views, load), replica, change))
         self.queue = []
         for _, replica, change in sorted(due, key=lambda entry: entry[0]):
             if self._may_begin(replica, change, views):
@@ -121,21 +134,42 @@ class ReplicateQueue:
 
     def _choose(
         self,
-        descriptor: RangeDescriptor,
+        replica: Replica,
         views: dict[NodeId, NodeView],
         others: list[NodeView],
-        range_bytes: int,
+        load: RangeLoad,
     ) -> ReplicaChange | None:
+        assert replica.state is not None
+        descriptor = replica.state.descriptor
         policy = self._node.policy
+        zone = policy.zone_at(descriptor.start)
+        range_bytes = _rounded_size(replica)
         # Among equal voters the first is removed, and that should not be the leader.
         voters = sorted(views_of(descriptor.nodes(), views), key=lambda voter: voter.node == self._node.node)
-        return choose_change(
-            voters,
-            others,
-            policy.zone_at(descriptor.start),
-            balance=policy.settings.rebalance,
-            range_bytes=range_bytes,
+        balance = policy.settings.rebalance
+        change = choose_change(voters, others, zone, balance=balance, range_bytes=range_bytes, load=load)
+        is_optional = change is None or change.reason is Reason.BALANCE
+        if balance and is_optional and not load.is_idle and self._has_settled(replica):
+            return choose_change_for_load(voters[-1], voters[:-1], others, zone, range_bytes, load) or change
+        return change
+
+    def _has_settled(self, replica: Replica) -> bool:
+        """Return whether a range has had its lease and its replicas for long enough to move for load."""
+        holder = replica.leaseholder
+        if holder is None or self._node.version_in_use < Since.PROCESSOR_TIME:
+            return False
+        if replica.range_id in self.changing:
+            return (
+                True  # The change that is being checked once more has used an id, which must not call it off.
+            )
+        copy_us = holder.state.size_bytes * 1_000_000 // self._node.policy.settings.snapshot_rate
+        wait_us = max(
+            SETTLED_US,
+            SETTLING_COPIES * copy_us,
+            SETTLING_US_PER_SQUARED_ID * holder.state.descriptor.next_sequence**2,
         )
+        since_us = max(holder.meter.since_us, self._changed_us.get(replica.range_id, 0))
+        return self._node.env.time.monotonic_us() - since_us > wait_us
 
     def _pinned_change(
         self, descriptor: RangeDescriptor, views: dict[NodeId, NodeView], chosen: ReplicaChange | None
@@ -159,11 +193,32 @@ class ReplicateQueue:
             or holder.has_long_transaction()
         ):
             return False
-        pause_is_over = self._node.env.time.monotonic_us() - self._last_change_end_us > BALANCE_EVERY_US
+        pause_us = self._pause_us(replica, change, views)
+        pause_is_over = self._node.env.time.monotonic_us() - self._last_change_end_us > pause_us
         # Rebalancing would undo the alignment of replicas for a merge.
         return change.reason is Reason.MERGE or (
             pause_is_over and not self.pinned and not self._store_pool.aligned_by_others()
         )
+
+    def _pause_us(self, replica: Replica, change: ReplicaChange, views: dict[NodeId, NodeView]) -> int:
+        """Return how long after the last change an optional one may begin."""
+        added, removed = views_of([change.add, change.remove], views)
+        if change.reason is Reason.LOAD and not self._is_my_turn(replica, removed, added, len(views)):
+            return NEVER_US
+        # The buckets of a new group all begin on the same nodes, so a few moves too many cannot even them out too far.
+        group_id = group_of(replica)
+        return BALANCE_EVERY_US // max(
+            1, (removed.group_replicas[group_id] - added.group_replicas[group_id]) // 2
+        )
+
+    def _is_my_turn(self, replica: Replica, removed: NodeView, added: NodeView, node_count: int) -> bool:
+        """Return whether to move a replica for load in this second.
+
+        All leaders see the same difference between two nodes, and would together overcorrect it. So the fewer moves it
+        needs, the fewer leaders act in each second.
+        """
+        needed = max(1, (removed.replica_us - added.replica_us) // max(1, 2 * replica.replica_time.rate_us))
+        return (self._node.env.time.wall_us() // 1_000_000 + self._node.node) % node_count < needed
 
     def _begin(self, replica: Replica, change: ReplicaChange) -> None:
         assert replica.state is not None
@@ -191,7 +246,7 @@ class ReplicateQueue:
                 continue
             if holder is None or not raft.config.learners:
                 del self.changing[range_id]
-                self._last_change_end_us = self._node.env.time.monotonic_us()
+                self._last_change_end_us = self._changed_us[range_id] = self._node.env.time.monotonic_us()
             elif holder.may_change():
                 self._promote(replica, holder.state.descriptor, raft.config.learners[0])
         return len(self.changing) < count
@@ -205,7 +260,8 @@ class ReplicateQueue:
         range_bytes = _rounded_size(replica)
         received_bytes = min(range_bytes, view.disk.stored_bytes)
         view.disk = DiskUse(view.disk.stored_bytes - received_bytes, view.disk.free_bytes + received_bytes)
-        change = self._pinned_change(descriptor, views, self._choose(descriptor, views, [view], range_bytes))
+        load = load_of(replica, levels_of(views))
+        change = self._pinned_change(descriptor, views, self._choose(replica, views, [view], load))
         now_us = self._node.env.time.monotonic_us()
         self._setbacks.observe(self._node.all_members(), now_us)
         unproven = self._setbacks.unproven(now_us).intersection(descriptor.nodes())
@@ -213,7 +269,7 @@ class ReplicateQueue:
             # A voter that may be back only until its next crash does not call off its replacement.
             for voter in views_of(sorted(unproven), views):
                 voter.dead = True
-            change = self._choose(descriptor, views, [view], range_bytes)
+            change = self._choose(replica, views, [view], load)
         if change is None or change.add != view.node:
             is_dropped = self._propose(replica, Config(descriptor.config.voters))
             if is_dropped and not view.is_eligible and (member := self._member(view.node)) is not None:
@@ -253,14 +309,20 @@ def _rounded_size(replica: Replica) -> int:
 
 
 def _urgency(
-    descriptor: RangeDescriptor, change: ReplicaChange, views: dict[NodeId, NodeView]
+    descriptor: RangeDescriptor, change: ReplicaChange, views: dict[NodeId, NodeView], load: RangeLoad
 ) -> tuple[int, ...]:
     """Return the sort key of a change: its reason, then the fewest live voters. Ranges with two replicas come first,
     because the loss of either node stops them.
     """
     live = sum(voter.live for voter in views_of(descriptor.nodes(), views))
     gap = views[change.add].replicas - views[change.remove].replicas if change.reason is Reason.BALANCE else 0
-    return change.reason, 0 if len(descriptor.replicas) == 2 else live, gap, descriptor.generation
+    return (
+        change.reason,
+        0 if len(descriptor.replicas) == 2 else live,
+        gap,
+        -load.replica_us,
+        descriptor.generation,
+    )
 
 
 def describe(change: ReplicaChange) -> str:

@@ -9,6 +9,8 @@ that long is dead too (A1).
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,18 +18,25 @@ from msgspec.structs import replace
 from txndb.cluster import compat
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.members.failure_detector import FailureDetector
-from txndb.cluster.placement.allocator import LOAD_MIN, NodeView
+from txndb.cluster.placement.allocator import NodeView
 from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.keeper import PolicyKeeper
+from txndb.cluster.placement.load import DIFFERENCE_US_MIN, Level, RangeLoad
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
+from txndb.encoding.keys import decode_group_prefix
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
+from txndb.ranges.replica import Replica
 from txndb.releases.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
+LOAD_MIN: Final = 200
+"""Changes of a node's requests per second are measured against at least this."""
+AFTER_MOVE_US: Final = 4_000_000
+"""For this long after a node has gained or lost a range, it also reports small changes of its processor time."""
 CONGESTED_ROUNDS: Final = 5
 RECOVERY_US: Final = 300_000_000
 """A node whose admission queue was long for `CONGESTED_ROUNDS` rounds in a row reports no spare capacity for this long.
@@ -56,7 +65,10 @@ class StorePool:
         """
         self.stalled_since_us: dict[NodeId, int] = {}
         """The other members that report a stalled disk, each with the time of its first such report."""
-        self._counts = (False, 0, 0, 0)
+        self._counted = Report(0, False, False, 0, 0, 0, [])
+        """A report with only what `count` has found."""
+        self._moved_us = 0
+        """When the number of this node's replicas or leases last changed."""
         self._congested_rounds = 0
         self._recovered_us = self._last_round_us
         self.stopping = False
@@ -138,18 +150,40 @@ class StorePool:
 
     def count(self) -> None:
         """Count this node's replicas, leases and load for the next reports."""
-        replicas = leases = load = 0
+        node = self._node
+        now_us = node.env.time.monotonic_us()
+        replicas = Counter[int]()
+        leases = Counter[int]()
+        load = lease_us = replica_us = local_lease_us = 0
         receiving = False
-        for slot in self._node.store.slots.values():
+        for slot in node.store.slots.values():
             replica = slot.replica
+            replica.replica_time.end_period(now_us)
             if replica.replica_id in replica.raft.config.voters:
-                replicas += 1
+                replicas[group_of(replica)] += 1
+                replica_us += replica.replica_time.rate_us
             elif slot.partial is not None or replica.replica_id in replica.raft.config.learners:
                 receiving = True
             if replica.leaseholder is not None:
-                leases += 1
-                load += replica.leaseholder.meter.load
-        self._counts = (receiving, replicas, leases, load)
+                meter = replica.leaseholder.meter
+                leases[group_of(replica)] += 1
+                load += meter.load
+                replica.lease_time.end_period(now_us)
+                lease_us += replica.lease_time.rate_us
+                if meter.demand.main_gateway == node.node:
+                    local_lease_us += replica.lease_time.rate_us
+        if (replicas.total(), leases.total()) != (self._counted.replicas, self._counted.leases):
+            self._moved_us = now_us
+        self._counted = Report(0, False, receiving, replicas.total(), leases.total(), load, [])
+        if node.version_in_use >= Since.PROCESSOR_TIME:
+            self._counted = replace(
+                self._counted,
+                lease_us=lease_us,
+                replica_us=replica_us,
+                local_lease_us=local_lease_us,
+                group_replicas={group_id: count for group_id, count in replicas.items() if group_id},
+                group_leases={group_id: count for group_id, count in leases.items() if group_id},
+            )
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
         """Send this node's report of its state and load to all peers if it has changed.
@@ -167,12 +201,12 @@ class StorePool:
             for member, silent_us in suspects.items()
             if silent_us >= node.policy.settings.node_dead_after
         )
-        report = Report(
-            self._keeper.synced_version,
-            is_available,
-            *self._counts,
-            silent,
-            aligning,
+        report = replace(
+            self._counted,
+            policy_version=self._keeper.synced_version,
+            available=is_available,
+            silent=silent,
+            aligning=aligning,
             has_spare_capacity=self._last_round_us >= self._recovered_us,
             is_disk_hanging=disk.is_hanging,
             is_disk_stalled=disk.is_stalled,
@@ -186,7 +220,8 @@ class StorePool:
             report = replace(report, stored_bytes=capacity.stored_bytes, free_bytes=free_bytes)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)
-        if _differs(self._announced, report):
+        is_after_move = node.env.time.monotonic_us() - self._moved_us < AFTER_MOVE_US
+        if _differs(self._announced, report, noise=0.05 if is_after_move else 0.25):
             self._announced = report
             self.has_changed = True
             receivers = dict.fromkeys(node.live_peers, False) | receivers
@@ -276,20 +311,50 @@ class StorePool:
             view.leases = report.leases
             view.load = report.load
             view.disk = _disk_use(report)
+            view.lease_us = report.lease_us
+            view.replica_us = report.replica_us
+            view.local_lease_us = report.local_lease_us
+            view.group_replicas.update(report.group_replicas)
+            view.group_leases.update(report.group_leases)
         return view
+
+
+def group_of(replica: Replica) -> int:
+    """Return the id of the group in which a range begins, or 0."""
+    found = replica.state and decode_group_prefix(replica.state.descriptor.start)
+    return found[0] if found else 0
+
+
+def levels_of(views: Mapping[NodeId, NodeView]) -> tuple[Level, Level]:
+    """Return how the processor time of leases, and that of replicas, is spread."""
+    eligible = [view for view in views.values() if view.is_eligible]
+    return Level.of([view.lease_us for view in eligible]), Level.of([view.replica_us for view in eligible])
+
+
+def load_of(replica: Replica, levels: tuple[Level, Level]) -> RangeLoad:
+    """Return the load of a range that this node leads. Idle ranges get equal values, and so can share decisions."""
+    assert replica.leaseholder is not None
+    gateway = replica.leaseholder.meter.demand.main_gateway
+    load = RangeLoad(
+        replica.lease_time.rate_us, replica.replica_time.rate_us, gateway, group_of(replica), *levels
+    )
+    return load._replace(lease_us=0, replica_us=0) if load.is_idle else load
 
 
 def _disk_use(report: Report) -> DiskUse:
     return DiskUse(report.stored_bytes, report.free_bytes)
 
 
-def _differs(before: Report | None, report: Report) -> bool:
+def _differs(before: Report | None, report: Report, noise: float = 0.25) -> bool:
     """Return whether a node's report has changed enough to be sent.
 
-    Changes of less than 25% of the load, or 1% of the disk, are ignored as noise.
+    Changes of less than 25% of the requests, 1% of the disk, or the share `noise` of processor time are ignored.
     """
     if before is None or abs(report.load - before.load) > max(LOAD_MIN, before.load) // 4:
         return True
+    for before_us, now_us in ((before.lease_us, report.lease_us), (before.replica_us, report.replica_us)):
+        if abs(now_us - before_us) > noise * max(4 * DIFFERENCE_US_MIN, before_us):
+            return True
     if abs(_disk_use(report).fullness() - _disk_use(before).fullness()) >= 0.01:
         return True
     return report != replace(
@@ -297,6 +362,9 @@ def _differs(before: Report | None, report: Report) -> bool:
         stored_bytes=report.stored_bytes,
         free_bytes=report.free_bytes,
         load=report.load,
+        lease_us=report.lease_us,
+        replica_us=report.replica_us,
+        local_lease_us=report.local_lease_us,
         suspects=report.suspects,
         is_probe=report.is_probe,
     )

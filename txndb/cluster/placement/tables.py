@@ -1,4 +1,4 @@
-"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones, columnar copies and memory."""
+"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones, columnar copies, commits and memory."""
 
 from __future__ import annotations
 
@@ -16,26 +16,29 @@ from txndb.cluster.role import NodeRole
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, physical_us
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.catalog.descriptors import TableDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.spans import key_text
 from txndb.sql.session.cluster import RangeShape
-from txndb.sql.session.registry import Sessions
+from txndb.sql.session.services import Services
 from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 Rows = list[tuple[Datum, ...]]
 _COLUMNS: Final = {
-    "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool",
+    "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool "
+    "lease_cpu:float8 replica_cpu:float8",
     "ranges": "range_id start_key:text end_key:text generation leaseholder replicas:_int8 dead:_int8 learning:_int8 "
     "missing size_bytes mergeable:bool",
     "replicas": "range_id node_id replica_id role:text state:text applied_index closed_at:timestamptz",
-    "leases": "range_id node_id term load asleep:bool",
+    "leases": "range_id node_id term load asleep:bool cpu:float8 indivisible:bool",
     "queues": "node_id queue:text range_id running:bool detail:text",
     "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
     "columnar_copies": "node_id table_id:oid table_name:text state:text progress:float8 versions pending_versions "
     "size_bytes detail:text",
+    "commits": "userid:oid dbid:oid queryid query:text commits mean_ranges:float8",
     "memory": "node_id kind:text pid:int4 bytes spillable_bytes",
 }
 """The columns of each table. A column without a type is an int8."""
@@ -67,9 +70,9 @@ class InternalTables:
     """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
     def __init__(
-        self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies, sessions: Sessions
+        self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies, services: Services
     ) -> None:
-        self._sessions = sessions
+        self._services = services
         self._columnar = columnar
         self._node = node
         self._store_pool = store_pool
@@ -84,6 +87,7 @@ class InternalTables:
             "queues": self._queues,
             "zones": self._zones,
             "columnar_copies": self._columnar_copies,
+            "commits": self._commits,
             "memory": self._memory,
         }
         return [
@@ -110,8 +114,26 @@ class InternalTables:
             {report.range_id: report for report in leaders if report.range_id in present},
         )
 
+    async def _commits(self, catalog: Catalog) -> Rows:
+        totals: dict[StatementKey, StatementCounts] = {}
+        for report in await self._services.statements.reports():
+            for key, counts in report.entries:
+                totals.setdefault(key, StatementCounts()).add(counts)
+        return [
+            (
+                key.role_id,
+                key.database_id,
+                key.query_id,
+                key.text,
+                counts.commits,
+                counts.ranges / counts.commits,
+            )
+            for key, counts in totals.items()
+            if counts.commits
+        ]
+
     async def _memory(self, catalog: Catalog) -> Rows:
-        uses = (await self._sessions.survey()).memory
+        uses = (await self._services.sessions.survey()).memory
         return [(use.node, use.kind, use.process_id, use.bytes, use.spillable_bytes) for use in uses]
 
     async def _nodes(self, catalog: Catalog) -> Rows:
@@ -140,6 +162,8 @@ class InternalTables:
                     leases[node_id],
                     view.load if view.live else 0,
                     node_id == self._node.node,
+                    view.lease_us / 1e6 if view.live else 0.0,
+                    view.replica_us / 1e6 if view.live else 0.0,
                 )
             )
         return rows
@@ -200,7 +224,15 @@ class InternalTables:
     async def _leases(self, catalog: Catalog) -> Rows:
         leaders = sorted((await self._collect())[2].items())
         return [
-            (range_id, node_of(leader.replica), leader.term, leader.load, leader.quiesced)
+            (
+                range_id,
+                node_of(leader.replica),
+                leader.term,
+                leader.load,
+                leader.quiesced,
+                leader.processor_us / 1e6,
+                leader.is_indivisible,
+            )
             for range_id, leader in leaders
         ]
 

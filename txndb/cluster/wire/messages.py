@@ -153,6 +153,14 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     is_slow: bool = False
     is_unfit: bool = False
     """Whether it should get no leases. Releases before cluster version 15 neither set nor read these four."""
+    lease_us: int = 0
+    replica_us: int = 0
+    """The processor time per second that its leases and its replicas take (rule N10). Since cluster version 15."""
+    local_lease_us: int = 0
+    """The part of `lease_us` for the ranges whose main gateway it is."""
+    group_replicas: dict[int, int] = {}
+    group_leases: dict[int, int] = {}
+    """How many of its replicas and leases belong to each group (rule N6)."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):

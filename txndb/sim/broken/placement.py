@@ -63,13 +63,13 @@ def _of_many_views(self: OutgoingSnapshot, engine: VersionedEngine, replica: Rep
 
 
 def _remove_first(
-    voters: Sequence[allocator.NodeView], *rest: Any, balance: bool
+    voters: Sequence[allocator.NodeView], *rest: Any, **options: Any
 ) -> allocator.ReplicaChange | None:
     """Break rule G10: a dead voter is removed before its replacement is added."""
     for one in voters:
         if one.dead:
             return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NO_NODE, one.node)
-    return allocator.choose_change(voters, *rest, balance=balance)
+    return allocator.choose_change(voters, *rest, **options)
 
 
 async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:

@@ -42,6 +42,8 @@ class ClockOptions(msgspec.Struct, frozen=True):
     """How much the clock of another host may differ, on top of `error_bound_us`. See `SimClock.move`."""
     bound_window_us: int = BOUND_WINDOW_US
     """How long a raised bound stays after the error that needed it (rule A4)."""
+    work_us: int = 0
+    """The processor time that each measured step of a replica seems to take (rule N10). No virtual time passes."""
 
 
 class SimClock(TimeSource):
@@ -69,6 +71,8 @@ class SimClock(TimeSource):
         self._margin_max_us = margins.choice((0, 0, bound // 50, bound // 5, bound))
         self._margin_period_us = margins.randrange(300_000, 3_000_000)
         self._pinned: tuple[int, int] | None = None
+        self.work_us = options.work_us
+        self._worked_us = 0
 
     def wall_us(self) -> int:
         now = self._loop.now_us
@@ -81,6 +85,10 @@ class SimClock(TimeSource):
 
     def monotonic_us(self) -> int:
         return self._boot_us + int(self._loop.now_us * self._rate)
+
+    def thread_us(self) -> int:
+        self._worked_us += self.work_us
+        return self._worked_us
 
     def leave_host(self) -> None:
         self._shares_host = False

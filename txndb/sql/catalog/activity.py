@@ -243,10 +243,15 @@ class StatementCounts(msgspec.Struct, gc=False):
     squares: float = 0.0
     shortest_us: int = 2**62
     longest_us: int = 0
+    commits: int = 0
+    ranges: int = 0
+    """The number of calls that committed writes, and the sum of the ranges that took part in those commits."""
 
     def add(self, other: StatementCounts) -> None:
         self.calls += other.calls
         self.rows += other.rows
+        self.commits += other.commits
+        self.ranges += other.ranges
         self.total_us += other.total_us
         self.squares += other.squares
         self.shortest_us = min(self.shortest_us, other.shortest_us)

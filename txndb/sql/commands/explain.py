@@ -89,10 +89,10 @@ class _Explainer(Destination[None]):
         self._began_us = self._now_us()
 
     async def receive(self, execution: Execution) -> None:
-        await execution.run(partial(self._explain, execution.executable))
+        await execution.run(partial(self._explain, execution))
 
-    async def _explain(self, executable: Executable, x: ExecContext) -> None:
-        chosen = await executable.for_execution(x)
+    async def _explain(self, execution: Execution, x: ExecContext) -> None:
+        chosen = await execution.executable.for_execution(x)
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
         if not self.executes:
             self.tree = await self._expected(chosen, x)
@@ -111,6 +111,9 @@ class _Explainer(Destination[None]):
         outcome = x.work.columnar if isinstance(root, ColumnarChoice) else plan.why_rows
         self.tree = _with_outcome(trees[-1 if isinstance(outcome, str) else 0], root, outcome)
         measured.annotate(self.tree)
+        txn = execution.block.txn
+        if txn is not None and txn.has_writes:
+            self.tree.details["Transaction Ranges"] = await txn.count_ranges()
 
     async def _expected(self, chosen: Executable, x: ExecContext) -> Node:
         """Return the EXPLAIN tree of the plan that would run, without running it. If the plan can use columnar copies,

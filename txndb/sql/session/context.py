@@ -110,6 +110,8 @@ class SessionContext:
         self.may_batch = False
         """Whether the settings allow autocommit statements to join batches."""
         self._tracking_catalog = self.functions.catalog
+        self.committed_range_count = 0
+        """The number of ranges in which the running statement has committed."""
         self._reused_context = ExecContext(
             cast(ReadView, None), (), self.env, self._tracking_catalog, budget=services.budget
         )
@@ -257,7 +259,7 @@ class SessionContext:
         self._reused_context.clear()  # An idle session must not keep its last rows in memory.
         info = self.info
         statements = self.services.statements
-        return statements.count(
+        counts = statements.count(
             info.role_id,
             info.database_id,
             text,
@@ -266,6 +268,11 @@ class SessionContext:
             failed=failed,
             calls=calls,
         )
+        if self.committed_range_count:
+            counts.commits += 1
+            counts.ranges += self.committed_range_count
+            self.committed_range_count = 0
+        return counts
 
     def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
         """Build the context of a statement that runs inside a function or trigger. It keeps the outer statement's start

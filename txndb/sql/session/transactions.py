@@ -205,6 +205,8 @@ class Transactions:
             if block.own_ddl:
                 await self._run_or_roll_back(block, block.note_private_ddl(self.context.info.temporary))
             await block.commit()
+            if block.txn is not None:
+                self.context.committed_range_count = block.txn.committed_range_count
             if block.own_ddl:
                 self.after_ddl(block)
         except BaseException:

@@ -403,6 +403,9 @@ class Committer:
             state.enter(Phase.COMMITTED)
             self._gateway.clock.observe(outcome.at)
             self._attempt.commit_wait_us = outcome.commit_wait_us
+            self._attempt.committed_range_count = (
+                1 if state.protocol is CommitProtocol.ONE_PHASE else self._count_ranges()
+            )
             if is_implicit:
                 self._cleanup().after_implicit_commit(outcome.at)
             elif has_participants:
@@ -420,6 +423,12 @@ class Committer:
         state.enter(Phase.UNKNOWN)
         self._gateway.unregister(self._attempt)
         raise OutcomeUnknownError("the commit's outcome is unknown: its record has been garbage-collected")
+
+    def _count_ranges(self) -> int:
+        written = (self._gateway.sender.cached(first_key) for first_key, _ in self._participants.sent)
+        return len(
+            {*self._attempt.footprint.range_ids, *(one.range_id for one in written if one is not None)}
+        )
 
     def _cleanup(self) -> Cleanup:
         return Cleanup(self._gateway, self._attempt, self._write_set, self._participants)

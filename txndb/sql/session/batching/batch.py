@@ -397,6 +397,10 @@ class WriteBatch(StatementBatch):
             for statement in self._assuming_absent:
                 statement.executable.read_first_runs = READ_FIRST_RUNS
             raise
+        range_count = self._txn.committed_range_count
+        if range_count == 1 or len(self._statements) == 1:
+            for statement in self._statements:
+                statement.range_count = range_count
         # The block has counted the wait once, but every statement of the batch has waited.
         self._queue.services.statements.commit_wait_us += self._txn.commit_wait_us * (
             len(self._statements) - 1

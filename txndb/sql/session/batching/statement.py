@@ -89,6 +89,7 @@ class BatchedStatement:
         "mode",
         "no_wound",
         "on_end",
+        "range_count",
         "reads",
         "result",
         "row_counts",
@@ -139,6 +140,8 @@ class BatchedStatement:
         if self._coroutine is not None:
             self.undo()
         self.result: tuple[int, Rows] | None = None
+        self.range_count = 0
+        """The number of ranges in which it has committed, if its batch tells that."""
         self.error = None
         self.reads: dict[bytes, bytes | None] = {}
         self.writes: dict[bytes, bytes | None] = {}

@@ -120,6 +120,7 @@ class Submitter:
             assert statement.result is not None
             counts.commits += 1
             count, rows = statement.result
+            context.committed_range_count = statement.range_count
             context.end_statement(source.text, executable.plan, spent_us, failed=False).rows += count
             self._on_done(
                 Result(
