@@ -22,7 +22,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.spans import key_text
 from txndb.sql.session.cluster import RangeShape
-from txndb.sql.session.services import Services
+from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -70,7 +70,7 @@ class InternalTables:
     """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
     def __init__(
-        self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies, services: Services
+        self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies, services: SqlServices
     ) -> None:
         self._services = services
         self._columnar = columnar
