@@ -165,7 +165,10 @@ def test_a_slow_cluster_spreads_one_busy_range_over_all_nodes_and_then_stays_sti
     loaded(world, lambda rng: [f"UPDATE t SET v = '' WHERE k = {rng.randrange(ROWS)}"])
 
     def shares():
-        return [share for (share,) in world.sql("SELECT lease_cpu FROM txndb_internal.nodes")]
+        return [
+            share
+            for (share,) in world.sql("SELECT sum(lease_cpu) FROM txndb_internal.range_load GROUP BY node_id")
+        ]
 
     def layout():
         return world.sql("SELECT range_id, leaseholder, replicas FROM txndb_internal.ranges")
@@ -177,6 +180,7 @@ def test_a_slow_cluster_spreads_one_busy_range_over_all_nodes_and_then_stays_sti
         if layout() == before:
             break
     assert layout() == before
+    assert len(shares()) == 5
     assert min(shares()) / sum(shares()) > 0.1 and max(shares()) / sum(shares()) < 0.33
 
 
@@ -185,7 +189,7 @@ def test_a_busy_range_whose_commits_span_it_is_named_with_advice():
     world = PlaceWorld()
     update = "UPDATE t SET v = '' WHERE k IN ({}, {})"
     loaded(world, lambda rng: [update.format(rng.randrange(20), rng.randrange(80, ROWS))])
-    named = "SELECT FROM txndb_internal.leases WHERE range_id = 2 AND indivisible AND cpu > 0.1"
+    named = "SELECT FROM txndb_internal.range_load WHERE range_id = 2 AND indivisible AND lease_cpu > 0.05"
     world.until(lambda: world.sql(named), 60, 2)
     assert "CREATE TABLESPACE" in world.log_lines_with("range 2 keeps its node busy")[0]
     assert len(world.ranges()) == 1

@@ -72,3 +72,23 @@ def test_hash_sharded_indexes_survive_dump_and_restore(txndb_url: str) -> None:
     copy = restored(txndb_url, "copy", run("pg_dump", source))
     assert (rows(copy), definitions(copy)) == (rows(source), definitions(source))
     assert sum("bucket_count" in line for line in definitions(copy)) == 3
+
+
+@pytest.mark.process
+def test_a_dump_of_a_group_loads_into_txndb_and_into_postgres(postgres_url: str, txndb_url: str) -> None:
+    script = b"""CREATE TABLESPACE g WITH (bucket_count = 3); CREATE TABLE p (id int PRIMARY KEY) TABLESPACE g;
+        CREATE TABLE c (p int, n int UNIQUE, PRIMARY KEY (p, n)) INTERLEAVE IN PARENT p; CREATE INDEX ON c (p, (-n));
+        INSERT INTO p SELECT generate_series(1, 20); INSERT INTO c SELECT id, -id FROM p"""
+    source = restored(txndb_url, "source", script)
+    expected = rows(source), definitions(source)
+    assert (
+        rows(restored(postgres_url, "dump_group", run("pg_dump", source, "--no-tablespaces"))) == expected[0]
+    )
+    groups, tables = run("pg_dumpall", source, "--tablespaces-only"), run("pg_dump", source)
+    run("psql", txndb_url, "-Xc", "DROP DATABASE source", "-c", "DROP TABLESPACE g")
+    copy = restored(txndb_url, "copy", groups + tables)
+    assert (rows(copy), definitions(copy)) == expected
+    assert (
+        run("psql", copy, "-XAtc", "SELECT spcoptions FROM pg_tablespace WHERE spcname = 'g'")
+        == b"{bucket_count=3}\n"
+    )

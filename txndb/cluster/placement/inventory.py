@@ -31,10 +31,15 @@ class ReplicaReport(msgspec.Struct, array_like=True):
     leads: bool = False
     size_bytes: int = 0
     load: int = 0
-    processor_us: int = 0
-    """The processor time per second that the range takes at its leaseholder (rule N10)."""
+    lease_us: int = 0
+    replica_us: int = 0
+    """The processor time per second that the lease and the replica take (rule N10)."""
     is_indivisible: bool = False
-    """Whether it keeps that node busy, and cannot be split."""
+    """Whether the range keeps its leaseholder's node busy, and cannot be split."""
+
+    @property
+    def processor_us(self) -> int:
+        return self.lease_us + self.replica_us
 
 
 class OperationKind(StrEnum):
@@ -67,6 +72,7 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
 def report_replica(replica: Replica) -> ReplicaReport:
     """Describe a replica's current state."""
     report = ReplicaReport(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
+    report.replica_us = replica.replica_time.rate_us
     if (state := replica.state) is not None:
         report.descriptor = state.descriptor
         report.applied = state.applied_index
@@ -75,7 +81,7 @@ def report_replica(replica: Replica) -> ReplicaReport:
     if replica.leaseholder is not None:
         report.leads = True
         report.load = replica.leaseholder.meter.load
-        report.processor_us = replica.lease_time.rate_us + replica.replica_time.rate_us
+        report.lease_us = replica.lease_time.rate_us
         report.is_indivisible = replica.leaseholder.meter.is_indivisible
     return report
 

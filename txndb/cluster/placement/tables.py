@@ -28,12 +28,12 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 Rows = list[tuple[Datum, ...]]
 _COLUMNS: Final = {
-    "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool "
-    "lease_cpu:float8 replica_cpu:float8",
+    "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool",
     "ranges": "range_id start_key:text end_key:text generation leaseholder replicas:_int8 dead:_int8 learning:_int8 "
     "missing size_bytes mergeable:bool",
     "replicas": "range_id node_id replica_id role:text state:text applied_index closed_at:timestamptz",
-    "leases": "range_id node_id term load asleep:bool cpu:float8 indivisible:bool",
+    "leases": "range_id node_id term load asleep:bool",
+    "range_load": "range_id node_id lease_cpu:float8 replica_cpu:float8 indivisible:bool",
     "queues": "node_id queue:text range_id running:bool detail:text",
     "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
     "columnar_copies": "node_id table_id:oid table_name:text state:text progress:float8 versions pending_versions "
@@ -84,6 +84,7 @@ class InternalTables:
             "ranges": self._ranges,
             "replicas": self._replicas,
             "leases": self._leases,
+            "range_load": self._range_load,
             "queues": self._queues,
             "zones": self._zones,
             "columnar_copies": self._columnar_copies,
@@ -162,8 +163,6 @@ class InternalTables:
                     leases[node_id],
                     view.load if view.live else 0,
                     node_id == self._node.node,
-                    view.lease_us / 1e6 if view.live else 0.0,
-                    view.replica_us / 1e6 if view.live else 0.0,
                 )
             )
         return rows
@@ -224,16 +223,15 @@ class InternalTables:
     async def _leases(self, catalog: Catalog) -> Rows:
         leaders = sorted((await self._collect())[2].items())
         return [
-            (
-                range_id,
-                node_of(leader.replica),
-                leader.term,
-                leader.load,
-                leader.quiesced,
-                leader.processor_us / 1e6,
-                leader.is_indivisible,
-            )
+            (range_id, node_of(leader.replica), leader.term, leader.load, leader.quiesced)
             for range_id, leader in leaders
+        ]
+
+    async def _range_load(self, catalog: Catalog) -> Rows:
+        return [
+            (held.range_id, inventory.node, held.lease_us / 1e6, held.replica_us / 1e6, held.is_indivisible)
+            for inventory in await collect_inventories(self._node)
+            for held in inventory.held
         ]
 
     async def _queues(self, catalog: Catalog) -> Rows:
