@@ -11,7 +11,7 @@ from collections import Counter
 from contextlib import ExitStack
 
 from tests.fuzz.concurrent.conflicts import UNCONFIRMED_DEADLOCK
-from tests.fuzz.concurrent.generate import generate
+from tests.fuzz.concurrent.generate import colocated, generate
 from tests.fuzz.concurrent.oracle import connect
 from tests.fuzz.concurrent.trial import TRIES_MAX, Trial
 from tests.support.fuzz.budget import parse_seeds
@@ -33,6 +33,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument(
         "--canary", action="append", default=[], choices=sorted(BROKEN), metavar="RULE", help="disable a rule"
     )
+    parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")
     parser.add_argument("--verbose", action="store_true", help="also print the histories that do not fail")
     return parser.parse_args()
 
@@ -46,7 +47,8 @@ def main() -> int:
         url = options.postgres or stack.enter_context(temporary_postgres())
         oracle = stack.enter_context(connect(url))
         for seed in options.seeds:
-            trial = Trial(oracle, generate(seed), options.canary)
+            script = generate(seed)
+            trial = Trial(oracle, colocated(script, seed) if options.colocated else script, options.canary)
             verdicts[trial.verdict.kind] += 1
             conflicts.update(trial.verdict.conflicts)
             if UNCONFIRMED_DEADLOCK in trial.verdict.conflicts:

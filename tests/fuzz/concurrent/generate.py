@@ -6,6 +6,7 @@ There are few rows, and each seed uses only a few kinds of statements, so that t
 from __future__ import annotations
 
 import itertools
+import re
 from dataclasses import replace
 from random import Random
 from typing import Final
@@ -198,3 +199,15 @@ class _Generator:
             weights = [1 if session[0].resumes or session[0].sql == "COMMIT" else 5 for session in sessions]
             steps.append(self._rng.choices(sessions, weights)[0].pop(0))
         return steps
+
+
+def colocated(script: Script, seed: int) -> Script:
+    """Move txndb's tables into a group before the first step. In odd seeds, make one a reference table instead."""
+    names = re.findall(r"CREATE TABLE (\w+)", " ".join(script.tables))
+    eligible = [name for name in names if name != "items" or "some_items" not in names]
+    reference = Random(seed).choice([name for name in eligible if "_" not in name]) if seed % 2 else ""
+    moves = (
+        f"ALTER TABLE {name} SET TABLESPACE {'txndb_reference' if name == reference else 'g'}"
+        for name in eligible
+    )
+    return replace(script, splits=("CREATE TABLESPACE g WITH (bucket_count = 2)", *moves, *script.splits))

@@ -24,8 +24,8 @@ def _kinds_of_trial(options: argparse.Namespace) -> tuple[type[Trial], ...]:
         return (PlanTrial,)
     if options.graphs:
         return (GraphTrial,)
-    # The graphs rely on the order of the primary key, which a hash-sharded index does not have.
-    return (Trial,) if options.sharded else (Trial, GraphTrial)
+    # The graphs rely on the order of the primary key, which buckets do not keep.
+    return (Trial,) if options.sharded or options.colocated else (Trial, GraphTrial)
 
 
 def main() -> int:
@@ -44,9 +44,10 @@ def main() -> int:
     )
     only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
+    parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")
     options = parser.parse_args()
-    if options.graphs and options.sharded:
-        parser.error("--graphs cannot be used with --sharded")
+    if options.graphs and (options.sharded or options.colocated):
+        parser.error("--graphs cannot be used with --sharded or --colocated")
     counts: Counter[str] = Counter()
     different = []
     with ExitStack() as stack:
@@ -54,6 +55,7 @@ def main() -> int:
         trials = stack.enter_context(closing(servers_by_seed(postgres_url, options.seeds, options.txndb)))
         for seed, servers in trials:
             servers.sharded = options.sharded
+            servers.colocated = options.colocated
             for kind in _kinds_of_trial(options):
                 if difference := kind(servers, seed, counts).run():
                     different.append(seed)

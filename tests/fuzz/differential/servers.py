@@ -64,6 +64,9 @@ _UNSHARDED: Final = """
     SELECT indexrelid::regclass, 2 + ascii(md5(relname)) % 4 FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND relam = 403 AND NOT indisexclusion
         AND coalesce(reloptions::text, '') NOT LIKE '%bucket_count%'"""
+_UNMOVED: Final = """
+    SELECT oid::regclass, CASE WHEN ascii(md5(relname)) % 3 = 0 THEN 'txndb_reference' ELSE 'drawn' END FROM pg_class
+    WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'r' AND reltablespace = 0"""
 EXTENSIONS: Final = ("citext", "pg_trgm")
 TINY_SHARES: Final = ("--limit=statement_memory_bytes=600", "--limit=write_buffer_bytes=600")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
@@ -212,6 +215,8 @@ class Servers:
         self.postgres, self.txndb = map(Session, self._urls)
         self.sharded = False
         """Whether to convert each new index on txndb to a hash-sharded index, right after the DDL that creates it."""
+        self.colocated = False
+        """Whether to move each new table on txndb into a group, or else to make it a reference table."""
 
     def close(self) -> None:
         for session in (self.postgres, self.txndb):
@@ -267,8 +272,19 @@ class Servers:
             for name, buckets in self.txndb.query(_UNSHARDED):
                 reply = self.txndb.attempt(f"ALTER INDEX {name} SET (bucket_count = {buckets})", ())
                 assert reply.error in ("", "55006"), reply
+        if self.colocated and text.startswith(("CREATE", "ALTER")):
+            self._move_new_tables()
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _move_new_tables(self) -> None:
+        assert self.txndb.attempt("CREATE TABLESPACE drawn WITH (bucket_count = 3)", ()).error in (
+            "",
+            "42710",
+        )
+        for name, tablespace in self.txndb.query(_UNMOVED):
+            reply = self.txndb.attempt(f"ALTER TABLE {name} SET TABLESPACE {tablespace}", ())
+            assert reply.error in ("", "55006", "0A000"), reply
 
     def _run_alone(self, statement: Statement) -> Verdict:
         session = self.postgres if statement.only_on == POSTGRES else self.txndb

@@ -76,7 +76,8 @@ def test_hash_sharded_indexes_survive_dump_and_restore(txndb_url: str) -> None:
 
 @pytest.mark.process
 def test_a_dump_of_a_group_loads_into_txndb_and_into_postgres(postgres_url: str, txndb_url: str) -> None:
-    script = b"""CREATE TABLESPACE g WITH (bucket_count = 3); CREATE TABLE p (id int PRIMARY KEY) TABLESPACE g;
+    script = b"""SET client_min_messages = warning;
+        CREATE TABLESPACE g WITH (bucket_count = 3); CREATE TABLE p (id int PRIMARY KEY) TABLESPACE g;
         CREATE TABLE c (p int, n int UNIQUE, PRIMARY KEY (p, n)) INTERLEAVE IN PARENT p; CREATE INDEX ON c (p, (-n));
         INSERT INTO p SELECT generate_series(1, 20); INSERT INTO c SELECT id, -id FROM p"""
     source = restored(txndb_url, "source", script)
