@@ -16,8 +16,8 @@ from tests.support.client.failover import kill, url_of
 from tests.support.client.fixtures import Connect
 from tests.support.pgwire.serving import serving
 from tests.support.skips import Capability, require
-from txndb.client.dial import dialer_for
 from txndb.client.keywords import KEYWORDS
+from txndb.client.routing import dialer_for
 from txndb.client.target import parse_target
 from txndb.testing.cluster import free_port
 

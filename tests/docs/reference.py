@@ -228,7 +228,8 @@ def settings():
 
         These mean what they do [in PostgreSQL 15]({POSTGRESQL}/runtime-config.html). Some are [accepted without
         effect](without-effect.md#settings). Those that begin with txndb belong to [the planner](../guides/planner.md),
-        [batching](../architecture/batching.md) and [admission control](../guides/overload.md).""",
+        [batching](../architecture/batching.md), [routing](../guides/scaling.md#routing) and [admission
+        control](../guides/overload.md).""",
         table(
             ("Parameter", "Default", "Values", "Set by", "Has an effect"),
             [
@@ -313,9 +314,9 @@ def system_tables():
         computed when they are read, and cannot be written.""",
         f"""## {INTERNAL}
 
-        These tables describe the cluster, and superusers can read them. Other roles can read only their own part of
-        [`contention`](isolation.md#recent-waits-and-aborts). See [Inspecting
-        ranges](../guides/placement.md#inspecting-ranges) for examples.""",
+        These tables describe the cluster, and superusers can read them. Other roles can read their own part of
+        [`contention`](isolation.md#recent-waits-and-aborts), and all of [`buckets`](../guides/scaling.md#routing). See
+        [Inspecting ranges](../guides/placement.md#inspecting-ranges) for examples.""",
         table(("Table", "Columns"), own),
         *parts,
     )

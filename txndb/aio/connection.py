@@ -12,7 +12,7 @@ from txndb.client.connection import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
-from txndb.client.target import TargetName
+from txndb.client.target import Route, TargetName
 from txndb.client.waiting import Steps
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -102,9 +102,10 @@ async def connect(
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
+    route: Route | None = None,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options, memory
+        target, paramstyle, autocommit, user, password, database, application_name, options, memory, route
     )
     return Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))

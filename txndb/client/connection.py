@@ -18,7 +18,7 @@ from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
-from txndb.client.target import TargetName
+from txndb.client.target import Route, TargetName
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -223,15 +223,17 @@ def connect(
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
+    route: Route | None = None,
 ) -> Connection:
     """Open a connection.
 
     `target` is None or ":memory:" for an in-memory database, which ends with its last connection; a path for an
     embedded database in that directory; or `txndb://[user@]host[:port][,host[:port]…]/database` for a cluster, where
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
-    `memory` is the memory budget of an embedded database, such as "512MB".
+    `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group
+    key, such as ("shop", 42). The connection then goes to the node that leads this key, if that node can be reached.
     """
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options, memory
+        target, paramstyle, autocommit, user, password, database, application_name, options, memory, route
     )
     return Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))

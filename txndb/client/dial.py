@@ -1,4 +1,4 @@
-"""Opens the driver's connections: to one of the hosts in a URL, or to an embedded node inside this process.
+"""Opens the driver's connections to one of the hosts in a URL.
 
 Hosts are tried in order. A connection keeps using its host until that host fails. When it then reconnects, the failed
 host is tried last.
@@ -12,7 +12,6 @@ import ssl
 from contextlib import ExitStack
 from typing import Final, Protocol
 
-from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
@@ -20,6 +19,7 @@ from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform, silence
+from txndb.pgwire.wanted_node import node_in_startup
 from txndb.text.connection_strings import meets_session_attrs
 from txndb.tls.tunnel import reason_of
 
@@ -55,12 +55,12 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     return made
 
 
-def _open_transport(index: int, target: Target, encrypted: bool) -> Transport:
+def _open_transport(index: int, target: Target, encrypted: bool, node: int) -> Transport:
     host = target.hosts[index][0]
     name = (target.names and target.names[index]) or host
     with ExitStack() as on_failure:
         sock = on_failure.enter_context(open_socket(target.hosts[index], target))
-        tunnel = negotiate(sock, target.tls, name) if encrypted and not host.startswith("/") else None
+        tunnel = negotiate(sock, target.tls, name, node) if encrypted and not host.startswith("/") else None
         on_failure.pop_all()
     return Transport(sock, tunnel)
 
@@ -148,10 +148,13 @@ class TcpDialer:
     async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
         target = self._target
         host = self._target.hosts[index]
-        transport = await waiter.call(lambda: _open_transport(index, target, encrypted), Transport.close)
+        node = node_in_startup(settings)
+        transport = await waiter.call(
+            lambda: _open_transport(index, target, encrypted, node), Transport.close
+        )
         wire = Wire(
             transport.sock,
-            lambda: _open_transport(index, target, transport.tunnel is not None),
+            lambda: _open_transport(index, target, transport.tunnel is not None, node),
             waiter,
             tunnel=transport.tunnel,
         )
@@ -175,8 +178,3 @@ class TcpDialer:
 
     def close(self) -> None:
         """Do nothing, because this dialer holds no resources."""
-
-
-def dialer_for(target: Target) -> Dialer:
-    """Return the right kind of dialer for a target."""
-    return EmbeddedDialer(target) if target.embedded else TcpDialer(target)

@@ -24,13 +24,14 @@ from typing import Final
 import msgspec
 
 from txndb.client import errors
-from txndb.client.dial import APPLICATION_NAME, Dialer, dialer_for
+from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import DatabaseError, InterfaceError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters, place
 from txndb.client.prepared import PreparedStatements
-from txndb.client.target import Target, TargetName, parse_target
+from txndb.client.routing import dialer_for
+from txndb.client.target import Route, Target, TargetName, parse_route, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, RawResult, Wire
@@ -68,6 +69,7 @@ def read_arguments(
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
+    route: Route | None = None,
 ) -> tuple[Target, ConnectOptions]:
     """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
     if paramstyle not in ("pyformat", "qmark"):
@@ -78,6 +80,9 @@ def read_arguments(
     changes = {"user": user, "password": password, "database": database, "memory": memory}
     given = {name: value for name, value in changes.items() if value is not None}
     parsed = msgspec.structs.replace(parsed, **given)
+    if route is not None:
+        parsed = msgspec.structs.replace(parsed, route=parse_route(route))
+        text_bytes("".join(map(str, route)))
     settings = {"application_name": application_name, "client_encoding": "UTF8", "DateStyle": "ISO"}
     settings |= dict(parsed.settings) | dict(options or {})
     for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):

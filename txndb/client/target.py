@@ -6,6 +6,7 @@ import os
 import re
 from contextlib import suppress
 from typing import Final, TypeAlias
+from uuid import UUID
 
 import msgspec
 
@@ -52,6 +53,8 @@ _SEMICOLON_KEYWORD: Final = re.compile(
 """Together, these two match the connection strings of ADO.NET and ODBC."""
 
 TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
+Route: TypeAlias = tuple[str, int | str | UUID]
+"""The name of a tablespace, and a group key in it."""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -75,6 +78,8 @@ class Target(msgspec.Struct, frozen=True):
     """The name that each host's certificate must have, when `hostaddr` gives the addresses."""
     memory: str | None = None
     """The memory budget of an embedded node, such as "512MB"."""
+    route: Route | None = None
+    """The key whose leaseholder is preferred to `hosts`."""
 
     @property
     def embedded(self) -> bool:
@@ -112,6 +117,20 @@ def parse_target(target: TargetName | None) -> Target:
         return Target(path=os.path.realpath(text))
     except ValueError as error:  # a NUL character or a lone surrogate
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
+
+
+def parse_route(route: object) -> Route:
+    """Validate the argument `route` of `connect`. A key of a subclass, such as an enum's member, loses its class."""
+    match route:
+        case (str(tablespace), int(key)) if not isinstance(key, bool):
+            return tablespace, int(key)
+        case (str(tablespace), str(key)):
+            return tablespace, str.__str__(key)
+        case (str(tablespace), UUID() as key):
+            return tablespace, key
+    raise InterfaceError(
+        "route must be a pair of a tablespace's name and a key, which is an int, a str or a UUID"
+    )
 
 
 def _check_directory_name(text: str) -> None:

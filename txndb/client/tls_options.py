@@ -10,9 +10,10 @@ from typing import Final
 
 from txndb.client.errors import InterfaceError
 from txndb.errors.sqlstate import SqlState
+from txndb.pgwire.wanted_node import node_label
 from txndb.tls.client import ClientTls
 from txndb.tls.text import FileError, stamp
-from txndb.tls.tunnel import Tunnel, reason_of
+from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 
 _ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True, False)}
 
@@ -41,9 +42,11 @@ class TlsOptions(ClientTls, frozen=True):
         """Whether each connection attempt, in order, requests TLS."""
         return _ATTEMPTS.get(self.sslmode, (True,))
 
-    def tunnel(self, host: str) -> Tunnel:
+    def tunnel(self, host: str, node: int = 0) -> Tunnel:
         """Create the `Tunnel` that encrypts a new connection to `host`. Certificate and key files are read again if
         they have changed, so that a connection pool picks up renewed certificates.
+
+        The handshake names the wanted `node`, if any, because a supervisor cannot read the encrypted startup message.
         """
         files = (
             (self.sslrootcert, "root.crt"),
@@ -53,7 +56,7 @@ class TlsOptions(ClientTls, frozen=True):
         )
         try:
             stamps = tuple(stamp(path) for file in files if (path := self.find_file(*file)))
-            context = self.new_context() if self.sslcrldir else _cached_context(self, stamps)
+            context = _new_context(self, node) if self.sslcrldir else _cached_context(self, node, stamps)
             return Tunnel(context, self.server_name(host))
         except (FileError, ValueError) as error:
             raise InterfaceError(
@@ -71,9 +74,16 @@ class TlsOptions(ClientTls, frozen=True):
         return Path(path) if given or os.path.exists(path) else None
 
 
-@lru_cache(16)
-def _cached_context(tls: TlsOptions, stamps: object) -> ssl.SSLContext:
+def _new_context(tls: TlsOptions, node: int) -> ssl.SSLContext:
+    context = tls.new_context()
+    if node:
+        context.set_alpn_protocols([POSTGRESQL, node_label(node)])
+    return context
+
+
+@lru_cache(128)
+def _cached_context(tls: TlsOptions, node: int, stamps: object) -> ssl.SSLContext:
     """Return a cached TLS context, because creating a context costs as much as a handshake. `stamps` is only part of
     the cache key: it changes when a certificate, key or CRL file changes.
     """
-    return tls.new_context()
+    return _new_context(tls, node)

@@ -17,9 +17,9 @@ from txndb.tls.tunnel import POSTGRESQL, Tunnel
 _HANDSHAKE_BYTES: Final = 16384
 
 
-def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
+def negotiate(sock: socket.socket, tls: TlsOptions, host: str, node: int = 0) -> Tunnel | None:
     """Request TLS and run the handshake. Return None if the server declines TLS and `sslmode` does not require it.
-    Raise `OSError` if the negotiation fails.
+    Raise `OSError` if the negotiation fails. `node` is the node that the client wants, or 0.
     """
     direct = tls.sslnegotiation == "direct"
     if not direct:
@@ -31,7 +31,7 @@ def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
             raise ConnectionError(f"the server has no TLS, and sslmode={tls.sslmode} demands it")
         if answer != b"S":
             raise ssl.SSLError(0, "the server answered the request for TLS with an error")
-    tunnel = tls.tunnel(host)
+    tunnel = tls.tunnel(host, node)
     received = b""
     while not tunnel.handshake(received):
         sock.sendall(tunnel.take_output())

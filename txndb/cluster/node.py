@@ -95,7 +95,7 @@ from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
-from txndb.resources.scheduler import TENANT, Flow
+from txndb.resources.scheduler import IS_ROUTED, TENANT, Flow
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.cluster import Purged
 from txndb.sql.session.session import Session
@@ -164,6 +164,8 @@ class Node:
         self._closed = False
         self.address = ""
         """The address at which peers reach the node."""
+        self.sql_address = ""
+        """The address at which clients reach the node. It is empty until the node listens for them."""
         self.locality = ",".join(f"{key}={value}" for key, value in options.locality.items())
 
     @property
@@ -275,7 +277,7 @@ class Node:
             node=self.node,
             incarnation=self.incarnation,
             address=advertise,
-            sql_address="",
+            sql_address=self.sql_address,
             locality=self.locality,
             host_id=self.options.host_id,
             binary_version=self.version.binary_version,
@@ -295,6 +297,12 @@ class Node:
         await self.health.wait_until_serving()
         await self.sql.start()
         self.health.started = True
+
+    def advertise_sql(self, address: str) -> None:
+        """Tell all members where this node has begun to listen for clients (rule N7)."""
+        self.sql_address = address
+        self.membership.set_sql_address(self.node, address)
+        self.membership.broadcast_members()
 
     def _random_bytes(self, count: int) -> bytes:
         return bytes(self.env.rand.randrange(256) for _ in range(count))
@@ -481,7 +489,7 @@ class Node:
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
     ) -> api.Response | None:
         """Send a key-value request to a range's replica on this node."""
-        return self.store.handle(range_id, request, waiter)
+        return self.store.handle(range_id, request, waiter, None if IS_ROUTED.get() else self.node)
 
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
@@ -661,7 +669,7 @@ class Node:
         if self._closed:
             return
         handle = (sender, item.number)
-        response = self.store.handle(item.range_id, item.request, handle)
+        response = self.store.handle(item.range_id, item.request, handle, None if item.is_routed else sender)
         if response is not None:
             self.calls.answer(handle, response)
 
@@ -688,6 +696,7 @@ class Node:
     def _on_members(self, sender: NodeId, item: Members) -> None:
         self.introduced[sender] = None
         self.membership.merge(item.members, is_relayed=True)
+        self.membership.learn_sql_address(sender, item.members)
         host_clock.on_reached(self)  # even if nothing is new: the sender may have begun to serve
 
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:

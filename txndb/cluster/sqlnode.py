@@ -6,6 +6,7 @@ import asyncio
 from functools import cache, partial
 
 from txndb.cluster.activity import ActivityCollector
+from txndb.cluster.bucket_leases import BucketLeases
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
@@ -107,6 +108,7 @@ class SqlNode:
             self.services.virtual.register(table)
         for table in (*job_tables(node, time.wall_us), *subscription_tables(node, virtual)):
             self.services.virtual.register(table)
+        self.services.virtual.register(BucketLeases(node, placement.store_pool).table())
         self.contention = ClusterContention(node, self.services.statements)
         self.services.virtual.register(self.contention.table())
         self.adopter = JobAdopter(self.services, time.monotonic_us)

@@ -68,6 +68,7 @@ DISTANT_AWAKE_US = 30_000_000
 Waking a quiescent range costs such a round trip.
 """
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
+_NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
 STAGED_COPIES = 2
@@ -312,12 +313,17 @@ class Replica:
             return leaseholder.handle(request, handle)
         meter = leaseholder.meter
         meter.requests += 1
-        # A pushed-down scan gains more from running on many nodes than from saving a round trip.
-        if type(request) is not api.SnapshotScan or not request.program:
-            meter.demand.requests[handle[0] if type(handle) is tuple else node_of(self.replica_id)] += 1
         if meter.samples is not None:
             meter.sample(request)
         return self.lease_time.measure(leaseholder.handle, request, handle)
+
+    def count_for_gateway(self, request: api.Request, gateway: NodeId) -> None:
+        """Count a request towards the choice of the range's main gateway."""
+        if self.leaseholder is None or self.is_withheld or type(request) in _NOT_OF_CLIENTS:
+            return
+        # A pushed-down scan gains more from running on many nodes than from saving a round trip.
+        if type(request) is not api.SnapshotScan or not request.program:
+            self.leaseholder.meter.demand.requests[gateway] += 1
 
     def _serves_while_withheld(self, request: api.Request) -> bool:
         if isinstance(request, api.Recover | api.Fence):

@@ -128,15 +128,20 @@ class Tenant:
 
 TENANT: Final[ContextVar[Tenant | None]] = ContextVar("TENANT", default=None)
 """The tenant for which the running task works."""
+IS_ROUTED: Final[ContextVar[bool]] = ContextVar("IS_ROUTED", default=False)
+"""Whether the running task works for a client that follows the leases, so that they must not follow it (rule N7)."""
 
 
 class Flow:
     """Sequential work of a tenant: a session's statements, a batch, a peer's request or a background task."""
 
-    __slots__ = ("holds_locks", "queue", "since_us", "start", "tenant")
+    __slots__ = ("holds_locks", "is_routed", "queue", "since_us", "start", "tenant")
 
-    def __init__(self, tenant: Tenant, holds_locks: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self, tenant: Tenant, holds_locks: Callable[[], bool] = bool, *, is_routed: bool = False
+    ) -> None:
         self.tenant = tenant
+        self.is_routed = is_routed
         self.holds_locks = holds_locks
         self.queue: deque[Flow] | None = None
         """The queue in which the flow has been waiting since `since_us`, or None if it is not waiting."""
@@ -302,6 +307,7 @@ class Scheduler:
         starts.
         """
         TENANT.set(flow.tenant)
+        IS_ROUTED.set(flow.is_routed)
         steps = work.__await__()
         error: BaseException | None = None
         if waits:
@@ -333,7 +339,8 @@ class Scheduler:
         self, tenant: Tenant, work: Callable[[], Awaitable[T]], *, holds_locks: bool = False
     ) -> T:
         """Run work as a new flow of a tenant."""
-        return await self.run(Flow(tenant, lambda: holds_locks), work(), waits=not self.may_run(tenant))
+        flow = Flow(tenant, lambda: holds_locks, is_routed=IS_ROUTED.get())
+        return await self.run(flow, work(), waits=not self.may_run(tenant))
 
     def in_background(self, work: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Run work that no statement waits for."""

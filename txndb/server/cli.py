@@ -60,6 +60,11 @@ def require_node_platform() -> None:
     help="The address of the console, /healthz and /metrics.  [default: 127.0.0.1:7480, or a free port]",
 )
 @click.option("--advertise", metavar="HOST[:PORT]", help="The --rpc address as other nodes reach it.")
+@click.option(
+    "--advertise-sql",
+    metavar="HOST[:PORT]",
+    help="The --sql address as clients reach it, for those that route by key.",
+)
 @click.option("--join", default="", metavar="ADDR,…", help="Join the cluster these nodes belong to.")
 @click.option(
     "--init",
@@ -151,6 +156,7 @@ def require_node_platform() -> None:
 def start(
     data_dir: Path | None,
     advertise: str | None,
+    advertise_sql: str | None,
     join: str,
     locality: str,
     store: str,
@@ -184,6 +190,7 @@ def start(
         config = configs.ServerConfig(
             data_dir=data_dir,
             advertise=configs.parse_advertise(advertise) if advertise is not None else None,
+            advertise_sql=configs.parse_advertise_sql(advertise_sql) if advertise_sql is not None else None,
             join=configs.parse_join(join),
             locality=configs.parse_locality(locality),
             store=store,

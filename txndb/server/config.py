@@ -27,6 +27,7 @@ from txndb.sql.session.settings import Settings
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORTS: Final = {"sql": 7432, "rpc": 7433, "http": 7480}
 PROCESSES_MAX: Final = 256
+WILDCARD_HOSTS: Final = ("0.0.0.0", "::")
 
 
 class ConfigError(StoreError, sqlstate=SqlState.CONFIG_FILE_ERROR):
@@ -81,6 +82,8 @@ class ServerConfig:
     """The node's memory budget. None derives it from the machine's memory or the container's limit."""
     publishers: tuple[tuple[str, int], ...] | None = None
     """The hosts and ports to which subscriptions may connect. None allows all."""
+    advertise_sql: str | None = None
+    """The host, or the host and port, at which clients reach this node, if that is not `sql`."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".
@@ -138,14 +141,26 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def parse_advertise(text: str) -> str:
-    """Validate "host" or "host:port" as an address that other nodes can connect to."""
+def parse_advertise(text: str, option: str = "--advertise", peers: str = "other nodes") -> str:
+    """Validate "host" or "host:port" as an address that `peers` can connect to."""
     try:
         _, port = parse_address(text if ":" in text else f"{text}:{DEFAULT_PORTS['rpc']}")
     except ProtocolError as e:
-        raise ConfigError(f"--advertise: {e.message}") from None
+        raise ConfigError(f"{option}: {e.message}") from None
     if port == 0 or text.startswith(":") or not text:
-        raise ConfigError(f'--advertise: "{text}" is not an address that other nodes can connect to')
+        raise ConfigError(f'{option}: "{text}" is not an address that {peers} can connect to')
+    return text
+
+
+def parse_advertise_sql(text: str) -> str:
+    """Validate the value of `--advertise-sql`."""
+    parse_advertise(text, "--advertise-sql", "clients")
+    if (
+        (":" in text and parse_address(text)[0] in WILDCARD_HOSTS)
+        or text in WILDCARD_HOSTS
+        or text.isdecimal()
+    ):
+        raise ConfigError(f'--advertise-sql: "{text}" is not an address that clients can connect to')
     return text
 
 

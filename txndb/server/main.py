@@ -37,7 +37,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.host.platform import host_id
 from txndb.releases.versions import RELEASE
-from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, stable_ports
+from txndb.server.config import WILDCARD_HOSTS, ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
 from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, exception_handler, stderr_event
@@ -211,6 +211,7 @@ class NodeProcess:
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
         authenticator = access.authenticator(node)
         sql = await self._start_sql(node, listeners["sql"], access, authenticator)
+        node.advertise_sql(advertised_sql(config, sql))
         self._serve_pages(node, access, authenticator)
         if config.certs is not None:
             self._advice = asyncio.create_task(access.log_password_hint(authenticator, sql))
@@ -404,6 +405,20 @@ class NodeProcess:
             start_s=round(time.monotonic() - self._began_s, 3),
             secured=self.config.certs is not None,
         )
+
+
+def advertised_sql(config: ServerConfig, sql: str) -> str:
+    """Return the address at which clients should reach a node that listens on `sql`.
+
+    Without `--advertise-sql`, a wildcard host is replaced by the host of `--advertise`, or else by the machine's name.
+    """
+    host, port = parse_address(sql)
+    if (given := config.advertise_sql) is not None:
+        return given if ":" in given else f"{given}:{port}"
+    if host not in WILDCARD_HOSTS:
+        return sql
+    known = config.advertise or socket.gethostname()
+    return join_address(parse_address(known)[0] if ":" in known else known, port)
 
 
 def join_address(host: str, port: int) -> str:

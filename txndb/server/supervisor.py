@@ -1,8 +1,8 @@
 """Runs several nodes on one machine as one service: `txndb start --processes N`.
 
 Each node runs in a worker process (`txndb.server.worker`). The supervisor stores nothing and runs no SQL. It listens on
-the SQL address, and passes new connections to the ready workers in round-robin order. The first worker serves the HTTP
-address, and the other workers join the cluster through it.
+the SQL address, and passes each new connection to the node that it names (`txndb.server.reception`), or else to the
+ready workers in round-robin order. The first worker serves the HTTP address, and the others join through it.
 
 Invariants:
 1. If the supervisor dies, even by SIGKILL, all workers shut down gracefully.
@@ -45,8 +45,9 @@ from txndb.server.main import (
     run_service,
     stop_at_end_of_input,
 )
+from txndb.server.reception import Reception
 from txndb.server.resources import plan_memory
-from txndb.server.worker import Status
+from txndb.server.worker import CLIENT, CLIENT_WITH_TLS, Status
 
 BACKLOG: Final = 1024
 RESTART_MIN_S: Final = 0.1
@@ -109,13 +110,13 @@ class Worker:
         self.is_drained |= status.is_drained
         self._on_change()
 
-    def take(self, descriptor: int) -> bool:
+    def take(self, descriptor: int, kind: bytes) -> bool:
         """Send a client's socket descriptor to the worker process. Return False if the worker is not ready or the send
         fails.
         """
         if self.ready is not None and self._channel is not None:
             with suppress(OSError):
-                return socket.send_fds(self._channel, [b"c"], [descriptor]) > 0
+                return socket.send_fds(self._channel, [kind], [descriptor]) > 0
         return False
 
     def release(self) -> None:
@@ -129,20 +130,6 @@ class Worker:
                 self._process.kill()
 
 
-class _PassedOn(asyncio.Protocol):
-    """Gives a new connection to the next worker, before any byte of it is read."""
-
-    def __init__(self, workers: deque[Worker]) -> None:
-        self._workers = workers
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        for _ in range(len(self._workers)):
-            self._workers.rotate(-1)
-            if self._workers[-1].take(transport.get_extra_info("socket").fileno()):
-                break
-        transport.close()
-
-
 class Supervisor:
     """Starts, restarts and stops the workers of one machine."""
 
@@ -153,6 +140,7 @@ class Supervisor:
         self._stop = asyncio.Event()
         numbers = directory.numbers(processes)
         self._workers = [Worker(one, self._on_change, is_first=one == numbers[0]) for one in numbers]
+        self._turn = deque(self._workers)
         self._tasks: list[asyncio.Task[None]] = []
         self._listener: asyncio.Server | None = None
         self._was_ready = False
@@ -222,11 +210,22 @@ class Supervisor:
             announce(ready)
 
     async def _bind(self, host: str, port: int) -> int:
-        turn = deque(self._workers)
+        reception = Reception(self._pass_on, has_tls=self._config.certs is not None)
         self._listener = await asyncio.get_running_loop().create_server(
-            lambda: _PassedOn(turn), host, port, backlog=BACKLOG, reuse_address=True
+            reception.new_protocol, host, port, backlog=BACKLOG, reuse_address=True
         )
         return int(self._listener.sockets[0].getsockname()[1])
+
+    def _pass_on(self, descriptor: int, node: int, is_tls_granted: bool) -> None:
+        """Give a connection to the wanted node if that is a ready worker, and otherwise to the next one in turn."""
+        kind = CLIENT_WITH_TLS if is_tls_granted else CLIENT
+        for worker in self._workers:
+            if worker.ready is not None and worker.ready.node == node and worker.take(descriptor, kind):
+                return
+        for _ in self._workers:
+            self._turn.rotate(-1)
+            if self._turn[-1].take(descriptor, kind):
+                return
 
     async def _until(self, is_done: Callable[[], bool]) -> bool:
         """Wait for a condition on the workers, and return False if the machine stops first."""
@@ -338,6 +337,6 @@ def run_machine(
         await supervisor.serve(announce)
         has_failed = supervisor.has_failed
 
-    # `_PassedOn` needs a loop that starts to read a connection only after `connection_made`.
+    # `Reception` needs a loop that starts to read a connection only after `connection_made`.
     result = run_service(serve, asyncio.SelectorEventLoop)
     return (EXIT_FATAL, "a process has stopped after a fatal error") if has_failed else result

@@ -14,7 +14,7 @@ import pickle
 import socket
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -23,6 +23,10 @@ from txndb.server.main import ReadyInfo, run_node
 
 if TYPE_CHECKING:
     from txndb.server.pg.listener import PgServer
+
+CLIENT: Final = b"c"
+CLIENT_WITH_TLS: Final = b"s"
+"""The byte that comes with a client's socket says whether the supervisor has accepted its SSLRequest."""
 
 
 class Status(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -79,14 +83,14 @@ class SupervisorLink:
             asyncio.get_running_loop().remove_reader(self._channel)
             self._closed.set()
         for descriptor in descriptors:
-            task = asyncio.create_task(_attach(pg, socket.socket(fileno=descriptor)))
+            task = asyncio.create_task(_attach(pg, socket.socket(fileno=descriptor), data))
             self._attaching.add(task)
             task.add_done_callback(self._attaching.discard)
 
 
-async def _attach(pg: PgServer, client: socket.socket) -> None:
+async def _attach(pg: PgServer, client: socket.socket, kind: bytes) -> None:
     try:
-        await pg.attach(client)
+        await pg.attach(client, is_tls_granted=kind == CLIENT_WITH_TLS)
     except OSError:  # the client has hung up already
         client.close()
 

@@ -14,8 +14,9 @@ from sqlalchemy.engine import URL, Engine
 
 import txndb
 from txndb.aio.waiting import AsyncioWaiter
-from txndb.client.dial import Dialer, dialer_for
+from txndb.client.dial import Dialer
 from txndb.client.protocol_session import ProtocolSession, read_arguments
+from txndb.client.routing import dialer_for
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.sqlalchemy.columntypes import COLUMN_TYPES

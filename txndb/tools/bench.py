@@ -28,7 +28,7 @@ import msgspec
 from txndb.client import Error
 from txndb.errors import SqlError
 from txndb.errors.sqlstate import SqlState
-from txndb.tools.bench_client import Client, StatementError, create, fill, open_connection
+from txndb.tools.bench_client import Client, StatementError, create, fill, is_txndb, open_connection
 from txndb.tools.connections import BenchConnection
 from txndb.tools.tpcc.inputs import Scale
 from txndb.tools.tpcc.workload import Tpcc
@@ -62,11 +62,6 @@ class Workload(Protocol):
 
     def transaction(self, client: Client) -> Callable[[], None]:
         """Prepare the statements on a client, and return a function that runs one transaction."""
-
-
-def is_txndb(connection: BenchConnection) -> bool:
-    """Whether the server is txndb, by the version it reports."""
-    return "txndb" in connection.version
 
 
 class Insert:
@@ -218,7 +213,7 @@ def run_bench(
     warehouses: int = 1,
     isolation: str = "",
 ) -> BenchResult:
-    """Load the tables, warm up, and measure a workload. Clients are spread over the URLs."""
+    """Load the tables, warm up, and measure a workload. Clients begin spread over the URLs."""
     workload = make_workload(name, warehouses)
     with _explaining("cannot prepare the benchmark"):
         with closing(open_connection(urls[0])) as connection:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from txndb.client import Error
-from txndb.tools.connections import BenchConnection, DriverConnection
+from txndb.tools.connections import BenchConnection, DriverConnection, url_for_node
 
 LOAD_BATCH_ROWS: Final = 1000
 
@@ -18,6 +18,18 @@ class StatementError(Exception):
     def __init__(self, sqlstate: bytes, message: str) -> None:
         super().__init__(message)
         self.sqlstate = sqlstate
+
+
+class NodeAddress(NamedTuple):
+    """A node of a txndb cluster, and the SQL address that it advertises."""
+
+    node: int
+    address: str
+
+
+def is_txndb(connection: BenchConnection) -> bool:
+    """Whether the server is txndb, by the version it reports."""
+    return "txndb" in connection.version
 
 
 def open_connection(url: str) -> BenchConnection:
@@ -46,14 +58,33 @@ class Client:
         self._url = url
         self._statements: list[tuple[bytes, bytes]] = []
         self._isolation = isolation
-        self._connect()
+        self._connection = self._connect(url)
+        self.is_txndb = is_txndb(self._connection)
+        self.node: NodeAddress | None = None
+        """The node to which the client has moved, or None while it uses its own URL."""
 
-    def _connect(self) -> None:
-        self._connection = open_connection(self._url)
-        if self._isolation:
-            self._connection.execute(f"SET default_transaction_isolation = '{self._isolation}'".encode())
-        for name, sql in self._statements:
-            self._connection.prepare(name, sql)
+    def _connect(self, url: str) -> BenchConnection:
+        connection = open_connection(url)
+        try:
+            if self._isolation:
+                connection.execute(f"SET default_transaction_isolation = '{self._isolation}'".encode())
+            for name, sql in self._statements:
+                connection.prepare(name, sql)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def move_to(self, node: NodeAddress) -> bool:
+        """Replace the connection by one to a node. If that fails, keep the old connection and return False."""
+        try:
+            connection = self._connect(url_for_node(self._url, *node))
+        except Error:
+            return False
+        self._connection.close()
+        self._connection = connection
+        self.node = node
+        return True
 
     def prepare(self, name: str, sql: str) -> bytes:
         """Prepare a statement, and return the name to run it by."""
@@ -88,7 +119,8 @@ class Client:
         """After a failure, roll back the transaction, or reconnect if the connection is broken."""
         if self._connection.broken:
             self._connection.close()
-            self._connect()
+            self._connection = self._connect(self._url)
+            self.node = None
         elif not self._connection.idle:
             self.simple(b"ROLLBACK")
 
@@ -96,10 +128,11 @@ class Client:
         self._connection.close()
 
 
-def create(connection: BenchConnection, table: str, columns: str) -> None:
+def create(connection: BenchConnection, table: str, columns: str, tablespace: str = "") -> None:
     """Create a table, dropping an existing one."""
     connection.execute(f"DROP TABLE IF EXISTS {table}".encode())
-    connection.execute(f"CREATE TABLE {table} ({columns})".encode())
+    place = f" TABLESPACE {tablespace}" if tablespace else ""
+    connection.execute(f"CREATE TABLE {table} ({columns}){place}".encode())
 
 
 def fill(connection: BenchConnection, table: str, rows: Sequence[tuple[object, ...]]) -> None:

@@ -86,7 +86,8 @@ def demo(
     "urls",
     multiple=True,
     required=True,
-    help="A postgresql:// URL. Repeat the option to spread the clients over several.",
+    help="A postgresql:// URL. Repeat the option to spread the clients over several. "
+    "On txndb, the clients of tpcc then move to the nodes that lead their warehouses.",
 )
 @click.option("--clients", default=16, show_default=True, type=click.IntRange(1, 1000))
 @click.option("--seconds", default=10.0, show_default=True, type=click.FloatRange(0.1))
@@ -112,7 +113,7 @@ def bench(
     warehouses: int | None = None,
     isolation: str | None = None,
 ) -> None:
-    """Measure a workload on txndb or PostgreSQL. Creates and replaces tables named bench_…"""
+    """Measure a workload on txndb or PostgreSQL. Creates and replaces objects named bench_…"""
     import msgspec
 
     from txndb.errors import TxndbError

@@ -10,7 +10,7 @@ import getpass
 import os
 from random import Random
 from typing import Any, Final, Protocol
-from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 import msgspec
 
@@ -25,6 +25,7 @@ from txndb.client.values import BYTEA_OID, adapt
 from txndb.client.waiting import BLOCKING, finish
 from txndb.client.wire import RawResult, Wire, chunks_of
 from txndb.pgwire import frontend
+from txndb.pgwire.wanted_node import NODE_SETTING
 from txndb.text.connection_strings import parse_keyword_string
 
 CONNECT_TIMEOUT_S: Final = 4
@@ -97,6 +98,15 @@ def _as_libpq_reads(url: str) -> str:
     given.update(parse_qsl(parts.query) if "://" in url else parse_keyword_string(url))
     given.setdefault("dbname", given.get("user", ""))
     return f"{parts.scheme}://{address}/?{urlencode(given)}"
+
+
+def url_for_node(url: str, node: int, address: str) -> str:
+    """Return a URL with the login and the options of `url`, which asks for a node at its advertised address."""
+    given = dict(parse_qsl(urlsplit(_as_libpq_reads(url)).query))
+    kept = {name: value for name, value in given.items() if name not in ("host", "hostaddr", "port")}
+    kept["options"] = f"{given.get('options', '')} -c {NODE_SETTING}={node}".lstrip()
+    kept.setdefault("connect_timeout", str(CONNECT_TIMEOUT_S))
+    return f"postgresql://{address}/?{urlencode(kept, quote_via=quote)}"
 
 
 class _OverDriver:

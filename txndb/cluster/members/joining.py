@@ -35,6 +35,7 @@ class JoiningNode(BoundNode, Protocol):
     incarnation: int
     address: str
     """The address at which peers reach the node."""
+    sql_address: str
     locality: str
     cache: RangeCache
     clock_bound: ClockBound
@@ -146,7 +147,7 @@ async def _ask(node: JoiningNode, address: str, *, id_only: bool = False) -> Joi
         node=node.node,
         incarnation=node.incarnation,
         address=node.address,
-        sql_address="",
+        sql_address=node.sql_address,
         locality=node.locality,
         host_id=node.options.host_id,
         error_us=time.error_us(),

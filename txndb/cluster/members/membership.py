@@ -117,6 +117,29 @@ class Membership:
             self.broadcast_members(RELAYS if is_relayed else len(self.members))
         return bool(changed)
 
+    def set_sql_address(self, node: NodeId, address: str) -> None:
+        """Record and store the address at which a member listens for clients."""
+        known = self.members.get(node)
+        if known is not None and known.sql_address != address:
+            self.add(msgspec.structs.replace(known, sql_address=address))
+            self._node.on_members([])
+
+    def learn_sql_address(self, sender: NodeId, members: list[Member]) -> None:
+        """Take a peer's SQL address from the member list that it has sent itself.
+
+        `merge` cannot do this, because a node chooses its SQL port only after it has announced its incarnation. And a
+        member of an older release passes on the port of the previous incarnation.
+        """
+        known = self.members.get(sender)
+        for member in members:
+            if (
+                member.node == sender
+                and member.sql_address
+                and known
+                and known.incarnation == member.incarnation
+            ):
+                self.set_sql_address(sender, member.sql_address)
+
     def snapshot(self) -> list[Member]:
         """All members, by node id. The caller must not change the list."""
         return (self._ordered or self._sort_members())[0]
@@ -177,6 +200,7 @@ class Membership:
                         known,
                         incarnation=request.incarnation,
                         address=request.address,
+                        sql_address=request.sql_address,
                         locality=request.locality,
                         binary_version=request.binary_version,
                     )

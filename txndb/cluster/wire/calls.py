@@ -23,7 +23,7 @@ from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.resources.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
-from txndb.resources.scheduler import Tenant
+from txndb.resources.scheduler import IS_ROUTED, Tenant
 
 QUERY_US = 700_000
 SENDS_MAX = 3
@@ -132,7 +132,7 @@ class Calls:
         """
         self._last_number += 1
         number = self._last_number
-        item = KvRequest(number, range_id, request, None if tenant is None else tenant.share)
+        item = KvRequest(number, range_id, request, None if tenant is None else tenant.share, IS_ROUTED.get())
         call = PendingCall(node, item, self._loop.create_future(), self._time.monotonic_us())
         self._pending[number] = call
         if tenant is not None and type(request) is api.SnapshotScan:

@@ -39,6 +39,8 @@ class KvRequest(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """The admission control tenant to charge for the request. Internal requests have none, and never wait for
     admission.
     """
+    is_routed: bool = False
+    """Whether the request counts for no main gateway (rule N7). Releases before cluster version 15 ignore this."""
 
 
 class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -82,6 +84,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     incarnation: int
     address: str
     sql_address: str = ""
+    """The address at which clients reach it. It is empty until it listens, and in releases before version 15."""
     locality: str = ""
     host_id: str = ""
     binary_version: int = 1

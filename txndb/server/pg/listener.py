@@ -87,11 +87,16 @@ class PgServer:
         )
         return int(self._listener.sockets[0].getsockname()[1])
 
-    async def attach(self, sock: socket.socket, hand_over: HandOver | None = None) -> None:
-        """Serve one already connected socket, such as one end of a socketpair."""
-        await asyncio.get_running_loop().create_connection(
-            lambda: PgConnection(self, hand_over).stream, sock=sock
-        )
+    async def attach(
+        self, sock: socket.socket, hand_over: HandOver | None = None, *, is_tls_granted: bool = False
+    ) -> None:
+        """Serve one already connected socket, such as one end of a socketpair.
+
+        `is_tls_granted` says that the client's SSLRequest has been read and accepted.
+        """
+        stream = PgConnection(self, hand_over).stream
+        stream.is_tls_granted = is_tls_granted
+        await asyncio.get_running_loop().create_connection(lambda: stream, sock=sock)
 
     @property
     def connection_count(self) -> int:

@@ -55,7 +55,11 @@ class Handshake:
         self._tunnel: Tunnel | None = None
         self._end_point: bytes | None = None
         if certificates is not None:
-            stream.on_handshake = lambda data: self._encrypt(_check_alpn).data_received(data)
+            stream.on_handshake = self._on_handshake
+
+    def _on_handshake(self, data: bytes) -> None:
+        layer = self._encrypt() if self._stream.is_tls_granted else self._encrypt(_check_alpn)
+        layer.data_received(data)
 
     async def first_message(self) -> ClientMessage:
         """Answer any SSLRequest or GSSENCRequest, and return the first other message, normally a Startup or a

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import socket
 from typing import Final
 
@@ -11,6 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.host import platform
 from txndb.host.silence import keep_probing
 from txndb.pgwire import backend
+from txndb.pgwire.options import PROTOCOL_OPTION_PREFIX, ignored_options, startup_settings
 from txndb.sql.replication.commands import physical_replication_error
 from txndb.sql.replication.plugin import Options
 from txndb.sql.session.api import Notice
@@ -39,8 +39,6 @@ _UNSENT_MS: Final = 300_000
 The node's own `unread` limit cannot detect such a client if the whole response fits in the kernel's buffers.
 """
 
-_OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)(?:=((?:\\.|[^\s\\])*))?")
-
 
 def tune_socket(sock: socket.socket | None) -> None:
     """Disable Nagle's algorithm and enable detection of dead clients. Sockets other than TCP are left alone."""
@@ -57,30 +55,20 @@ def too_many_clients() -> TxndbError:
 
 def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], list[str]]:
     """Return a start-up packet's database, its session settings, and its unrecognized protocol options."""
-    settings: dict[str, str] = {}
-    unknown: list[str] = []
-    for name, value in parameters.items():
-        if name.startswith("_pq_."):
-            unknown.append(name)
-        elif name == "options":
-            for option in _OPTION.finditer(value):
-                if option[2] is not None:
-                    settings[option[1].replace("-", "_")] = re.sub(r"\\(.)", r"\1", option[2])
-        elif name not in ("user", "database", "replication"):
-            settings[name] = value
-    return parameters.get("database") or DEFAULT_DATABASE, settings, unknown
+    unknown = [name for name in parameters if name.startswith(PROTOCOL_OPTION_PREFIX)]
+    return parameters.get("database") or DEFAULT_DATABASE, startup_settings(parameters), unknown
 
 
 def ignored_options_warning(parameters: dict[str, str]) -> bytes:
     """Return a NoticeResponse if a part of the start-up parameter `options` sets nothing, and otherwise no bytes."""
-    rest = _OPTION.sub(lambda option: option[0] if option[2] is None else "", parameters.get("options", ""))
-    if not rest.strip():
+    rest = ignored_options(parameters.get("options", ""))
+    if not rest:
         return b""
     fields = (
         ("S", "WARNING"),
         ("V", "WARNING"),
         ("C", SqlState.SYNTAX_ERROR),
-        ("M", f"ignoring invalid start-up options: {' '.join(rest.split())}"),
+        ("M", f"ignoring invalid start-up options: {rest}"),
         ("H", "Write -c name=value for each parameter, with a backslash before each space in a value."),
     )
     return backend.response(b"N", fields)

@@ -102,6 +102,8 @@ class PgStream(asyncio.Protocol):
         self._liveness_timer: asyncio.TimerHandle | None = None
         self.on_handshake: Callable[[bytes], None] | None = None
         """This callback gets the connection's first bytes if they start a TLS handshake."""
+        self.is_tls_granted = False
+        """Whether the supervisor has accepted the client's SSLRequest, so that the handshake is not direct TLS."""
         self._holdings: Holdings | None = None
         self._input_charge: Charge | None = None
         self._output_charge: Charge | None = None

@@ -166,6 +166,7 @@ class SessionContext:
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_committed = self.isolation in WEAK_LEVELS
         self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
+        self.flow.is_routed = settings.get("txndb.node") != "0"
         self.env.zone = session_zone(settings.get("TimeZone"))
         self.env.styles = settings.styles()
         self.env.search_configuration = settings.get("default_text_search_config")

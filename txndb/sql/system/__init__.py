@@ -28,6 +28,7 @@ from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.system import (
     activity,
+    buckets,
     builtin,
     collations,
     comments,
@@ -113,6 +114,7 @@ def catalog_functions() -> list[CatalogFunction]:
         *table_statistics.counter_functions(),
         *view_functions(),
         routines.ARGUMENT_DEFAULT,
+        buckets.BUCKET_FUNCTION,
     ]
 
 

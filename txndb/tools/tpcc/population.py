@@ -8,6 +8,7 @@ from typing import Final
 
 from txndb.tools.bench_client import create, fill
 from txndb.tools.connections import BenchConnection
+from txndb.tools.tpcc.colocation import GROUP, ITEM_TABLESPACE, create_group
 from txndb.tools.tpcc.inputs import DISTRICTS, NAME_OFFSET_AT_LOAD, Inputs, Scale, last_name
 
 _NULL: Final = r"\N"
@@ -29,7 +30,7 @@ TABLES: Final = {
         c_delivery_cnt int, c_data varchar(500),
         PRIMARY KEY (c_w_id, c_d_id, c_id), FOREIGN KEY (c_w_id, c_d_id) REFERENCES bench_district""",
     "bench_payment_history": """h_c_w_id int, h_c_d_id int, h_c_id int, h_w_id int, h_d_id int, h_date timestamp,
-        h_amount numeric(6, 2), h_data varchar(24),
+        h_amount numeric(6, 2), h_data varchar(24), h_id uuid DEFAULT gen_random_uuid(), PRIMARY KEY (h_w_id, h_id),
         FOREIGN KEY (h_c_w_id, h_c_d_id, h_c_id) REFERENCES bench_customer,
         FOREIGN KEY (h_w_id, h_d_id) REFERENCES bench_district""",
     "bench_order": """o_w_id int, o_d_id int, o_id int, o_c_id int, o_entry_d timestamp, o_carrier_id int,
@@ -47,11 +48,15 @@ _INDEXES: Final = (
     "bench_customer (c_w_id, c_d_id, c_last, c_first)",
     "bench_order (o_w_id, o_d_id, o_c_id, o_id)",
 )
+_HISTORY: Final = (
+    "bench_payment_history (h_c_w_id, h_c_d_id, h_c_id, h_w_id, h_d_id, h_date, h_amount, h_data)"
+)
+"""The specification gives the history no key. It has one here, so that it can be stored with its warehouse."""
 _FIRST_PAYMENT: Final = 10
 
 
 class Population:
-    """Loads the initial database, which is the same for each run at one scale, apart from its dates."""
+    """Loads the initial database, which is the same for each run at one scale, apart from dates and history ids."""
 
     def __init__(self, connection: BenchConnection, scale: Scale) -> None:
         self._connection = connection
@@ -65,8 +70,10 @@ class Population:
         connection = self._connection
         draw = self._draw
         connection.execute(f"DROP TABLE IF EXISTS {', '.join(TABLES)}".encode())
+        has_group = create_group(connection, self._scale.warehouses)
         for table, columns in TABLES.items():
-            create(connection, table, columns)
+            tablespace = ITEM_TABLESPACE if table == "bench_item" else GROUP
+            create(connection, table, columns, tablespace if has_group else "")
         for index in _INDEXES:
             connection.execute(f"CREATE INDEX ON {index}".encode())
         items = [
@@ -111,7 +118,7 @@ class Population:
             customers.append((*district, customer, *person, *terms, *account))
             payments.append((*district, customer, *district, self._now, _FIRST_PAYMENT, draw.text(12, 24)))
         fill(self._connection, "bench_customer", customers)
-        fill(self._connection, "bench_payment_history", payments)
+        fill(self._connection, _HISTORY, payments)
 
     def _load_orders(self, district: tuple[int, int]) -> None:
         draw = self._draw

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from txndb.tools.bench_client import Client
+from txndb.tools.tpcc.colocation import Router
 from txndb.tools.tpcc.inputs import DISTRICTS, Inputs, Scale
 
 _DISTRICT: Final = "d_w_id = $1 AND d_id = $2"
@@ -74,8 +75,9 @@ class Line(NamedTuple):
 class Terminal:
     """One client, which belongs to one warehouse."""
 
-    def __init__(self, client: Client, scale: Scale) -> None:
+    def __init__(self, client: Client, scale: Scale, router: Router) -> None:
         self._client = client
+        self._router = router if router.prepare(client) else None
         self._fetch = client.fetch_column
         self._scale = scale
         self._draw = Inputs(client.rand, scale)
@@ -88,6 +90,8 @@ class Terminal:
     def run(self) -> None:
         """Run the next transaction. After a serialization failure, that is the same one, so the mix is kept."""
         if self._unfinished is None or self._client.errors > self._error_count:
+            if self._router is not None:
+                self._router.route(self._client, self._warehouse)
             self._unfinished = self._choose()
             self._error_count = self._client.errors
         self._unfinished()

@@ -8,6 +8,7 @@ from txndb.errors import SqlError
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.bench_client import Client
 from txndb.tools.connections import BenchConnection
+from txndb.tools.tpcc.colocation import Router
 from txndb.tools.tpcc.consistency import violated_conditions
 from txndb.tools.tpcc.inputs import Scale
 from txndb.tools.tpcc.population import Population
@@ -19,13 +20,14 @@ class Tpcc:
 
     def __init__(self, scale: Scale) -> None:
         self.scale = scale
+        self._router = Router(scale.warehouses)
 
     def load(self, connection: BenchConnection, rows: int) -> None:
         self.scale = self.scale._replace(items=rows)
         Population(connection, self.scale).load()
 
     def transaction(self, client: Client) -> Callable[[], None]:
-        return Terminal(client, self.scale).run
+        return Terminal(client, self.scale, self._router).run
 
     def check(self, connection: BenchConnection) -> None:
         """Raise an error unless the database is consistent."""

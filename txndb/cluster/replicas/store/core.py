@@ -179,16 +179,20 @@ class Store:
 
     # -- inputs --------------------------------------------------------------------------------------------
 
-    def handle(self, range_id: RangeId, request: api.Request, handle: Handle) -> api.Response | None:
+    def handle(
+        self, range_id: RangeId, request: api.Request, handle: Handle, gateway: NodeId | None = None
+    ) -> api.Response | None:
         """Pass a key-value request to a range's local replica, and return its response.
 
         Return None if the request has to wait. The response is then delivered to `handle`: a future for a local caller,
-        or the node id and call number of a remote one.
+        or the node id and call number of a remote one. The request counts for `gateway`, if the lease may follow that.
         """
         slot = self.slots.get(range_id)
         if slot is None or slot.replica.state is None:
             return api.NotLeaseholder(range_id, ReplicaId(0))
         replica = slot.replica
+        if gateway is not None:
+            replica.count_for_gateway(request, gateway)
         try:
             if self.recorder is not None:
                 return self.recorder.handle(replica, request, handle)

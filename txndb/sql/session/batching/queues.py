@@ -147,8 +147,10 @@ class BatchQueue:
                 self._start_next()
 
         timer = self._loop.call_later(self._blocking_time_s(), check)
+        is_routed = any(statement.context.flow.is_routed for statement in statements)
+        flow = Flow(self._tenant, lambda: True, is_routed=is_routed)
         try:
-            answered = await scheduler.run(Flow(self._tenant, lambda: True), batch.run(), waits=False)
+            answered = await scheduler.run(flow, batch.run(), waits=False)
         finally:
             timer.cancel()
             # The closure refers to itself, and collecting such cycles would pause a busy node every second.
