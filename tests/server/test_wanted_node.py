@@ -258,6 +258,15 @@ def test_the_driver_falls_back_to_the_given_address(cluster, fault, monkeypatch)
         assert value_of(txndb.connect(cluster.nodes[1].url_with(host="127.1"))) == 2
 
 
+@on_processes
+def test_the_driver_uses_the_given_address_if_the_view_cannot_be_read(cluster, monkeypatch):
+    async def refuse(wire, tablespace):
+        raise txndb.OperationalError("the node is overloaded")
+
+    monkeypatch.setattr(routing, "_read_leaseholders", refuse)
+    assert value_of(txndb.connect(cluster.nodes[0].url, route=("shop", 7))) == 1
+
+
 @pytest.mark.parametrize("route", ["shop", ("shop",), ("shop", None), ("shop", 1.5), ("shop", True), (1, 1)])
 def test_the_driver_refuses_a_malformed_route(route):
     with pytest.raises(txndb.InterfaceError, match="route must be a pair"):

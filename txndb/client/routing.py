@@ -14,6 +14,7 @@ from __future__ import annotations
 import ipaddress
 import time
 from collections.abc import Hashable
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -21,7 +22,7 @@ from msgspec.structs import replace
 
 from txndb.client.dial import Dialer, TcpDialer
 from txndb.client.embedded_dialer import EmbeddedDialer
-from txndb.client.errors import Error, ProgrammingError
+from txndb.client.errors import Error, OperationalError, ProgrammingError
 from txndb.client.target import Route, Target
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
@@ -121,13 +122,12 @@ class RoutingDialer:
             if table.cluster_id:  # Other threads use the old table meanwhile.
                 table.stale_s = time.monotonic() + FRESH_S
             wire = await self._given.share().open(settings | {NODE_SETTING: "0"}, waiter)
-            try:
+            # If an overloaded node refuses the query, the connection is made with what is known.
+            with closing(wire), suppress(OperationalError):
                 if cluster_id := wire.parameters.get(CLUSTER_ID_PARAMETER, ""):  # Older releases send none.
                     table.leaseholders = await _read_leaseholders(wire, self._route[0])
                 table.cluster_id = cluster_id
-                table.stale_s = time.monotonic() + FRESH_S
-            finally:
-                wire.close()
+            table.stale_s = time.monotonic() + FRESH_S
         return table
 
     def share(self, database: str = "", user: str = "") -> RoutingDialer:

@@ -109,7 +109,8 @@ class BucketLeases:
     def _own_leases(self, group: Group) -> Iterator[BucketLease]:
         """List this node's leases in a group. Until the group has a table, one range holds all its buckets."""
         boundaries = group_boundaries(group)
-        for replica in self._node.store.leaders():
+        for slot in self._node.store.slots.values():
+            replica = slot.replica  # A new leader counts even before it serves.
             if (holder := replica.leaseholder) is None:
                 continue
             descriptor = holder.state.descriptor
