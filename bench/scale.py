@@ -78,17 +78,19 @@ class Cluster:
         await connection.open()
         return connection
 
+    async def load(self, session: SimConnection) -> None:
+        await session.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+        await session.execute(f"INSERT INTO accounts SELECT i, 0 FROM generate_series(0, {self.rows - 1}) i")
+        cuts = ", ".join(f"({key})" for key in range(0, self.rows, ROWS_PER_RANGE))
+        await session.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
+
     async def set_up(self) -> float:
         """Start the nodes and load the table. Return the simulated seconds that rebalancing took."""
         for host in self.hosts:
             host.start()
             while not host.ready:  # noqa: ASYNC110 - the time is virtual
                 await asyncio.sleep(0.01)
-        session = await self.connect(0)
-        await session.execute("CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
-        await session.execute(f"INSERT INTO accounts SELECT i, 0 FROM generate_series(0, {self.rows - 1}) i")
-        cuts = ", ".join(f"({key})" for key in range(0, self.rows, ROWS_PER_RANGE))
-        await session.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
+        await self.load(await self.connect(0))
         began_s = changed_s = self.loop.time()
         before = None
         while self.loop.time() < changed_s + SETTLED_S:

@@ -56,11 +56,8 @@ def node_in_client_hello(record: bytes) -> int:
 def _extensions(record: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the type and the data of each extension of a ClientHello."""
     rest = record[_SESSION_ID_AT:]
-    for length_bytes in (
-        1,
-        2,
-        1,
-    ):  # The session id, the cipher suites and the compression methods are skipped.
+    # The session id, the cipher suites and the compression methods are skipped.
+    for length_bytes in (1, 2, 1):
         _, rest = _split_vector(rest, length_bytes)
     rest, _ = _split_vector(rest, 2)
     while rest:

@@ -101,9 +101,8 @@ def _new_session(
     _apply_defaults(context.settings, role, database, options)
     assign_tenant(context, context.functions.catalog)
     context.apply_settings()
-    if "txndb.node" in map(
-        str.lower, options
-    ):  # A client that routes must know that it has reached the right cluster.
+    # A client that routes must know that it has reached the right cluster.
+    if "txndb.node" in map(str.lower, options):
         context.parameters["txndb.cluster_id"] = services.admin.cluster_name
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)

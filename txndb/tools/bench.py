@@ -240,6 +240,14 @@ def measure(name: str, workload: Workload, workers: Sequence[Client], seconds: f
     """Run a workload whose tables are loaded, and close the clients."""
     with _explaining("cannot prepare the benchmark"):
         transactions = list(map(workload.transaction, workers))
+    drive(workers, transactions, seconds)
+    for client in workers:
+        client.close()
+    return _summary(name, workers, seconds)
+
+
+def drive(workers: Sequence[Client], transactions: Sequence[Callable[[], None]], seconds: float) -> None:
+    """Repeat each client's transaction in a thread of its own, for the warm-up and `seconds` more."""
     gate = threading.Barrier(len(workers) + 1)
     threads = [
         threading.Thread(target=_drive, args=(client, once, gate, seconds), daemon=True)
@@ -250,9 +258,6 @@ def measure(name: str, workload: Workload, workers: Sequence[Client], seconds: f
     gate.wait()
     for thread in threads:
         thread.join()
-    for client in workers:
-        client.close()
-    return _summary(name, workers, seconds)
 
 
 def _drive(client: Client, once: Callable[[], None], gate: threading.Barrier, seconds: float) -> None:
