@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import gc
 import re
+from collections.abc import Callable
 from functools import partial
 
 from scale import MEASURED_S, Cluster
@@ -32,6 +33,15 @@ LEASEHOLDERS = f"""
     SELECT leaseholder FROM generate_series(1, {{}}) AS warehouse
         JOIN txndb_internal.buckets ON bucket = txndb_bucket('{GROUP}', warehouse)
     ORDER BY warehouse"""
+
+
+async def blocking(function: Callable[[], None]) -> None:
+    """Run a function that may `wait` for the simulation."""
+
+    async def call() -> None:
+        function()
+
+    await bridged(call())
 
 
 def literal(text: str) -> str:
@@ -102,12 +112,12 @@ class TpccCluster(Cluster):
 
     async def load(self, session: SimConnection) -> None:
         self.scale = Scale(len(self.hosts), ITEMS)
-        await bridged(Population(SimulatedConnection(session), self.scale).load)
+        await blocking(Population(SimulatedConnection(session), self.scale).load)
 
     async def work(self, number: int) -> None:
         leaseholders = (await (await self.connect(0)).execute(LEASEHOLDERS.format(len(self.hosts)))).rows
         ids = [node.node for node in self.nodes()]
-        await bridged(
+        await blocking(
             partial(self._run_terminal, await self.connect(ids.index(leaseholders[number][0])), number)
         )
 
