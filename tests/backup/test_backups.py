@@ -361,3 +361,15 @@ def test_incremental_backup_covers_a_database_created_and_dropped_since_the_last
     other.execute(f"BACKUP DATABASE d INTO LATEST IN '{tmp_path}'")
     other.execute(f"RESTORE DATABASE d FROM LATEST IN '{tmp_path}' AS OF SYSTEM TIME '{then}'")
     assert rows(other, "SELECT count(*) FROM pg_database WHERE datname = 'd'") == [(1,)]
+
+
+def test_reference_table_is_restored_as_one(one, other, tmp_path):
+    one.execute("CREATE TABLE t (k int PRIMARY KEY) TABLESPACE txndb_reference; INSERT INTO t VALUES (1)")
+    one.execute(f"BACKUP TABLE t INTO '{tmp_path}'")
+    one.execute("INSERT INTO t VALUES (2)")
+    one.execute(f"BACKUP TABLE t INTO LATEST IN '{tmp_path}'")
+    other.execute(f"RESTORE TABLE t FROM LATEST IN '{tmp_path}'")
+    assert rows(other, "SELECT tablespace FROM pg_tables WHERE tablename = 't'") == [("txndb_reference",)]
+    assert rows(other, "TABLE t") == [(1,), (2,)]
+    other.execute("DELETE FROM t WHERE k = 1")
+    assert rows(other, "TABLE t") == [(2,)]

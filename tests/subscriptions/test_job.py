@@ -273,3 +273,20 @@ def test_rejected_subscription_statements_change_neither_the_subscription_nor_it
         "08006",
     ]
     assert pair.status("enabled, tables") == (True, 0)
+
+
+@pytest.mark.slow
+def test_readers_of_a_reference_table_see_its_copy_and_its_changes(pair):
+    pair.both("ALTER TABLE t SET TABLESPACE txndb_reference")
+    pair.pub("INSERT INTO t (v) SELECT generate_series(1, 50)")
+    assert pair.sub("TABLE t") == []
+    pair.subscribe()
+    pair.assert_same("t")
+    for change in (
+        "UPDATE t SET v = -v",
+        "DELETE FROM t WHERE k > 9",
+        "TRUNCATE t",
+        "INSERT INTO t VALUES (1, 1)",
+    ):
+        pair.pub(change)
+        pair.assert_same("t")

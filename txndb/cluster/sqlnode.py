@@ -97,6 +97,7 @@ class SqlNode:
             settings=node.options.settings,
             budget=node.memory,
             host=node,
+            compile_program=self.compile_program,
             monotonic_us=time.monotonic_us,
         )
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))

@@ -51,6 +51,7 @@ class MemoryKind(StrEnum):
     VALUE = "value"
     DUCKDB = "duckdb"
     RECENT_CHANGES = "recent changes"
+    REFERENCE_TABLES = "reference tables"
     NOTICES = "notices"
     PREPARED_STATEMENTS = "prepared statements"
     SETTINGS = "settings"

@@ -93,3 +93,22 @@ def test_a_dump_of_a_group_loads_into_txndb_and_into_postgres(postgres_url: str,
         run("psql", copy, "-XAtc", "SELECT spcoptions FROM pg_tablespace WHERE spcname = 'g'")
         == b"{bucket_count=3}\n"
     )
+
+
+@pytest.mark.process
+def test_dumps_keep_reference_tables(txndb_url: str) -> None:
+    tablespaces = ("pg_dumpall", txndb_url, "--tablespaces-only", "--clean")
+    assert b"txndb_reference" not in run(*tablespaces)
+    script = b"""CREATE TABLE products (id int PRIMARY KEY, code text UNIQUE) TABLESPACE txndb_reference;
+        CREATE TABLE sales (product int REFERENCES products);
+        INSERT INTO products VALUES (1, 'a'); INSERT INTO sales VALUES (1);"""
+    first = restored(txndb_url, "first", script)
+    expected = rows(first)
+    shared, dump = run(*tablespaces), run("pg_dump", first)
+    assert b"CREATE TABLESPACE txndb_reference" in shared
+    run("psql", txndb_url, "-Xc", "DROP DATABASE first")
+    run("psql", txndb_url, "-X", given=b"SET client_min_messages = warning;\n" + shared)
+    second = restored(txndb_url, "second", dump)
+    assert rows(second) == expected
+    places = "SELECT tablename, tablespace FROM pg_tables WHERE schemaname = 'public' ORDER BY 1"
+    assert run("psql", second, "-XAtc", places).split() == [b"products|txndb_reference", b"sales|"]

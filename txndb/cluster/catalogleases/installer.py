@@ -49,6 +49,7 @@ class Installer:
         if version > self._newest_leased.version:
             self._newest_leased = FirstLease(version, row.number)
         if self._reuse_existing_lease(row, version):
+            self._confirm(version, at)
             return
         known = None if self._newest is None else self._newest.catalog
         catalog = await self._load(SnapshotReads(self._node, at), version, known)
@@ -59,6 +60,12 @@ class Installer:
         # Another acquisition may have finished meanwhile, and DDL must still find its lease's users (D2).
         if not self._reuse_existing_lease(row, version):
             self._table.add(HeldLease(catalog, row.number, not_before=at, not_after=row.expiry))
+
+    def _confirm(self, version: int, at: Timestamp) -> None:
+        """Record that a renewal has found `version` at `at`, which is less likely to be garbage-collected (N9)."""
+        lease = self._table.current
+        if lease is not None and lease.catalog.version == version:
+            lease.confirmed_ts = max(lease.confirmed_ts, at)
 
     def _reuse_existing_lease(self, row: LeaseRow, version: int) -> bool:
         """Try to install an acquired lease row without loading a catalog, and return whether that succeeded.

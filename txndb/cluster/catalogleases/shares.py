@@ -41,13 +41,25 @@ class HeldLease:
     All of the node's transactions share it, each through its own `UserLease`.
     """
 
-    __slots__ = ("__weakref__", "catalog", "ended", "not_after", "not_before", "number", "used_us", "users")
+    __slots__ = (
+        "__weakref__",
+        "catalog",
+        "confirmed_ts",
+        "ended",
+        "not_after",
+        "not_before",
+        "number",
+        "used_us",
+        "users",
+    )
 
     def __init__(self, catalog: Catalog, number: int, not_before: Timestamp, not_after: Timestamp) -> None:
         self.catalog = catalog
         self.number = number
         self.not_before = not_before
         self.not_after = not_after
+        self.confirmed_ts = not_before
+        """The commit timestamp of the last acquisition or renewal that found this catalog version (N9)."""
         self.used_us = 0
         """The database time at which a transaction last started to use the lease."""
         self.users: dict[UserLease, None] = {}
@@ -85,6 +97,10 @@ class UserLease(CatalogLease):
     def not_after(self) -> Timestamp:
         held = self.held
         return self._used_until(held) if held.ended else held.not_after
+
+    @property
+    def confirmed_ts(self) -> Timestamp:
+        return self.held.confirmed_ts
 
     def _used_until(self, held: HeldLease) -> Timestamp:
         ends = [end for use, end in held.ended.items() if self.uses((use,))]
@@ -140,6 +156,7 @@ class UserLease(CatalogLease):
         held = self.held
         held.users.pop(self, None)
         self.held = HeldLease(held.catalog, held.number, held.not_before, TIMESTAMP_MAX)
+        self.held.confirmed_ts = held.confirmed_ts
         self.held.ended = {key: Timestamp(0) for key, end in held.ended.items() if end < read_ts}
 
     def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:

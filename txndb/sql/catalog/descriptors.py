@@ -503,6 +503,10 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     it would seem smaller. Since cluster version 11."""
     group: Group | None = None
     """The tablespace that the table is in. Since cluster version 15."""
+    is_reference: bool = False
+    """Whether the table is in the tablespace `txndb_reference` (rule N9). Since cluster version 15."""
+    reference_version: int = 0
+    """Grows with each commit that writes to or alters a reference table. It is kept when the table stops being one."""
 
     def refuse_lost_data(self) -> None:
         """Raise XX001 if the table has lost data."""

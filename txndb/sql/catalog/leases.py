@@ -99,6 +99,14 @@ class CatalogLease:
         """The latest timestamp at which a transaction under this lease may end."""
         return self._not_after
 
+    @property
+    def confirmed_ts(self) -> Timestamp:
+        """The latest timestamp at which this catalog version is known to have been the newest (rule N9).
+
+        It is 0 for a historical catalog, and wherever no node's lease stands behind this one.
+        """
+        return ANY_TIME_MIN
+
     def is_usable(self) -> bool:
         """Return whether the lease is still valid: no conflicting DDL can have committed, so data just read matches
         this catalog.

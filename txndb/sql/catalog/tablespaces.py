@@ -9,7 +9,15 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 
-BUILT_IN_TABLESPACES: Final = {"pg_default": 1663, "pg_global": 1664}
+REFERENCE_TABLESPACE: Final = "txndb_reference"
+"""The tablespace of reference tables (rule N9)."""
+BUILT_IN_TABLESPACES: Final = {"pg_default": 1663, "pg_global": 1664, REFERENCE_TABLESPACE: 1665}
+
+
+def reference_tables(catalog: Catalog) -> list[TableDesc]:
+    """Return the reference tables of all databases."""
+    tables = (table for database in catalog.databases() for table in catalog.tables(database.id))
+    return [table for table in tables if table.is_reference]
 
 
 def find_tablespace(catalog: Catalog, name: str) -> TablespaceDesc:
@@ -24,6 +32,8 @@ def find_tablespace(catalog: Catalog, name: str) -> TablespaceDesc:
 
 def tablespace_oid(table: TableDesc, index: IndexDesc | None = None) -> int:
     """Return the oid of the tablespace of a table or of one of its indexes, or 0 for the default."""
+    if table.is_reference:
+        return BUILT_IN_TABLESPACES[REFERENCE_TABLESPACE]
     if table.group is None or (index is not None and not table.is_colocated(index)):
         return 0
     return table.group.id
@@ -31,5 +41,7 @@ def tablespace_oid(table: TableDesc, index: IndexDesc | None = None) -> int:
 
 def tablespace_name(catalog: Catalog, table: TableDesc, index: IndexDesc | None = None) -> str | None:
     """Like `tablespace_oid`, but return the name, or None for the default."""
+    if table.is_reference:
+        return REFERENCE_TABLESPACE
     found = catalog.by_id(oid) if (oid := tablespace_oid(table, index)) else None
     return None if found is None else found.name

@@ -38,7 +38,7 @@ async def configure_zone(
             session.notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, f"{error.message}, skipping")
             return Result("CONFIGURE ZONE")
         table_id = table.id
-        if options and (tablespace := tablespace_name(catalog, table)):
+        if options and table.group and (tablespace := tablespace_name(catalog, table)):
             message = (
                 f'this zone covers only the keys of table "{table.name}" outside tablespace "{tablespace}"'
             )

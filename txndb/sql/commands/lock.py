@@ -10,8 +10,8 @@ The weaker modes lock one of two marker keys in the table's key span, which belo
 | SHARE | the second marker key and all rows, shared | writers |
 | SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | every other lock |
 
-Snapshot reads never wait for these locks. As with any lock, an older transaction may take it away by aborting the
-holder.
+Snapshot reads never wait for these locks, and nor do the cached reads of a reference table (rule N9). As with any lock,
+an older transaction may take it away by aborting the holder.
 """
 
 from __future__ import annotations
@@ -60,6 +60,7 @@ async def lock_tables(
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
+    block.bypass_cache(frozenset(table.id for table in tables if table.is_reference), writes=False)
     with txn.nowait_scope() if node.nowait else nullcontext():
         for table in tables:
             await _lock(txn, table, node.mode)

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.ddl.colocation import check_group_key, named_group
+from txndb.sql.ddl.colocation import check_group_key, in_tablespace
 from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.indexes import rebuild_table
@@ -33,10 +31,10 @@ async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -
 
 
 async def _set_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
-    """Move a table into a group or out of one. As in PostgreSQL, the partitions of a table stay where they are."""
-    moved = replace(table, group=named_group(c, tablespace))
+    """Move a table to another tablespace. As in PostgreSQL, the partitions of a table stay where they are."""
+    moved = in_tablespace(c, table, tablespace)
     if moved.group == table.group:
-        return table
+        return moved
     if moved.group is not None:
         check_group_key(moved)
     if moved.locations == table.locations or table.strategy:

@@ -14,19 +14,20 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import CREATE
 from txndb.sql.catalog.descriptors import GROUP_KEY_OIDS, Group, TableDesc, TablespaceDesc, column_type
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.tablespaces import find_tablespace, tablespace_name
+from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE, find_tablespace, tablespace_name
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.reference_tables import as_reference_table
 from txndb.sql.parse import ast
 
 
 def named_group(c: DdlContext, tablespace: str | None) -> Group | None:
-    """Return the group that a TABLESPACE clause names, or None for the default tablespace."""
+    """Return the group that a TABLESPACE clause names, or None for a built-in tablespace."""
     if tablespace == "pg_global":
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "only shared relations can be placed in pg_global tablespace"
         )
-    if tablespace in (None, "pg_default"):
+    if tablespace in (None, "pg_default", REFERENCE_TABLESPACE):
         return None
     return _usable(c, find_tablespace(c.catalog, tablespace or ""))
 
@@ -36,6 +37,13 @@ def _usable(c: DdlContext, found: TablespaceDesc) -> Group:
     return found.group
 
 
+def in_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
+    """Return the table's descriptor in the named tablespace. This moves no rows."""
+    if tablespace == REFERENCE_TABLESPACE:
+        return as_reference_table(c, table)
+    return replace(table, group=named_group(c, tablespace), is_reference=False)
+
+
 def in_first_tablespace(
     c: DdlContext, table: TableDesc, tablespace: str | None, followed: Sequence[TableDesc] = ()
 ) -> TableDesc:
@@ -43,10 +51,12 @@ def in_first_tablespace(
     else into `default_tablespace`. As in PostgreSQL, that setting is ignored if it names no tablespace.
     """
     if tablespace is not None:
-        return replace(table, group=named_group(c, tablespace))
+        return in_tablespace(c, table, tablespace)
     found = next((c.catalog.by_id(other.group.id) for other in followed if other.group), None)
     if found is None and not c.catalog.is_temporary(table):
         default = c.info.parameters.show("default_tablespace") if c.info.parameters else ""
+        if default == REFERENCE_TABLESPACE:
+            return as_reference_table(c, table)
         found = c.catalog.tablespace(default) if default else None
     return replace(table, group=_usable(c, found)) if isinstance(found, TablespaceDesc) else table
 

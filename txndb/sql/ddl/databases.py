@@ -11,6 +11,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
+from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
@@ -49,9 +50,14 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "copying a template database is not supported", hint=hint
         )
-    if named_group(c, given.get("tablespace")) is not None:
+    tablespace = given.get("tablespace")
+    if named_group(c, tablespace) is not None or tablespace == REFERENCE_TABLESPACE:
         hint = f"Run ALTER DATABASE {node.name} SET default_tablespace afterwards."
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "a database cannot be placed in a group", hint=hint)
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f'a database cannot be placed in tablespace "{tablespace}"',
+            hint=hint,
+        )
     for name, choices in _CHOICES.items():
         if given.get(name, choices[0]).lower() not in choices:
             raise sql_error(

@@ -41,6 +41,7 @@ from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
+from txndb.sql.ddl.reference_tables import check_reference_tables
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.triggers import alter_trigger, create_trigger, drop_trigger
@@ -204,6 +205,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
     check_colocated_tables(c, before)
+    check_reference_tables(c, before)
     collations.record_collation_versions(c, before)
     store_changes(c, before)
 

@@ -12,9 +12,14 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import TablespaceDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, TablespaceDesc
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS
-from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, find_tablespace
+from txndb.sql.catalog.tablespaces import (
+    BUILT_IN_TABLESPACES,
+    REFERENCE_TABLESPACE,
+    find_tablespace,
+    reference_tables,
+)
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
@@ -37,6 +42,9 @@ async def create_tablespace(c: DdlContext, node: CreateTablespace) -> str:
             hint="A tablespace is a group of co-located tables. Use CONFIGURE ZONE to choose its nodes.",
         )
     c.needs("tablespaces", node.pos, Since.GROUPS)
+    if node.name == REFERENCE_TABLESPACE:
+        _accept_reference_tablespace(c, node)
+        return "CREATE TABLESPACE"
     _check_name_free(c, node.name)
     owner = find_role(c, node.owner or "")
     bucket_count = _bucket_count(node.options)
@@ -44,11 +52,18 @@ async def create_tablespace(c: DdlContext, node: CreateTablespace) -> str:
     return "CREATE TABLESPACE"
 
 
+def _accept_reference_tablespace(c: DdlContext, node: CreateTablespace) -> None:
+    """Accept the statement that pg_dumpall prints for the built-in tablespace of reference tables (rule N9)."""
+    if node.options or (node.owner and find_role(c, node.owner).id != ROOT_ROLE_ID):
+        raise FeatureNotSupportedError(f'tablespace "{node.name}" is built in, and takes no owner or options')
+    c.note(f'tablespace "{node.name}" is built in, skipping')
+
+
 def _check_name_free(c: DdlContext, name: str) -> None:
-    if name.startswith("pg_") or name in BUILT_IN_TABLESPACES:
+    if name.startswith("pg_"):
         detail = 'The prefix "pg_" is reserved for system tablespaces.'
         raise sql_error(SqlState.RESERVED_NAME, f'unacceptable tablespace name "{name}"', detail=detail)
-    if c.catalog.tablespace(name) is not None:
+    if name in BUILT_IN_TABLESPACES or c.catalog.tablespace(name) is not None:
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'tablespace "{name}" already exists')
 
 
@@ -70,7 +85,8 @@ async def alter_tablespace(c: DdlContext, node: AlterTablespace) -> str:
     c.acl_checker.must_own(found)
     bucket_count = _bucket_count(node.options, reset=node.reset)
     if bucket_count != found.bucket_count:
-        _must_be_empty(c, found, "Create another tablespace, and move the tables there with SET TABLESPACE.")
+        hint = "Create another tablespace, and move the tables there with SET TABLESPACE."
+        _must_be_empty(found.name, c.catalog.dependents(found.id), hint)
         c.apply([replace(found, bucket_count=bucket_count)])
     return "ALTER TABLESPACE"
 
@@ -85,15 +101,22 @@ def drop_tablespace(c: DdlContext, name: str, *, if_exists: bool) -> None:
     if if_exists and name not in BUILT_IN_TABLESPACES and c.catalog.tablespace(name) is None:
         c.note(f'tablespace "{name}" does not exist, skipping')
         return
+    hint = "Drop its tables, or move them with SET TABLESPACE."
+    if name == REFERENCE_TABLESPACE:
+        # `pg_dumpall --clean` prints this statement.
+        c.acl_checker.must_be_superuser(f'drop tablespace "{name}"')
+        _must_be_empty(name, reference_tables(c.catalog), hint)
+        c.note(f'tablespace "{name}" is built in, skipping')
+        return
     found = find_tablespace(c.catalog, name)
-    _must_be_empty(c, found, "Drop its tables, or move them with SET TABLESPACE.")
+    _must_be_empty(name, c.catalog.dependents(found.id), hint)
     # The collector treats all keys of the group as one dropped index. It then lets the buckets merge.
     c.discard_keys(IndexLocation(found.id, GROUP_INDEX_ID))
     c.apply([], [found.id])
 
 
-def _must_be_empty(c: DdlContext, found: TablespaceDesc, hint: str) -> None:
-    if c.catalog.dependents(found.id):
+def _must_be_empty(name: str, tables: Sequence[Descriptor], hint: str) -> None:
+    if tables:
         raise sql_error(
-            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'tablespace "{found.name}" is not empty', hint=hint
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'tablespace "{name}" is not empty', hint=hint
         )

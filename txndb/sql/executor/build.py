@@ -41,7 +41,7 @@ from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
 from txndb.sql.executor.operators.locked_point import LockedPoint
-from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
+from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking, ViewChoice
 from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.pairing import Pairing
@@ -52,6 +52,7 @@ from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FoldedRows, plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.read_committed import KeysOf
+from txndb.sql.executor.references.scans import UnderCatalogLease
 from txndb.sql.executor.scans.pushdown import Groups, can_aggregate_partially, state_reader
 from txndb.sql.executor.spill.sizes import short_key
 from txndb.sql.executor.table import table_codec
@@ -82,6 +83,9 @@ class Builder:
         """Whether the plan has a `LockRows` operator, which may restart the statement."""
         self.parents_of: ParentsOf | None = None
         """The function with which the plan's writers prefetch the rows that foreign keys refer to."""
+        self.locked_references: set[int] = set()
+        """The ids of the reference tables whose rows the plan locks or writes."""
+        self.writes_references = False
         self._locking = 0
         """How many of the scans built so far lock their rows, and need `LockAndRecheck`."""
         self._source: ph.Physical | None = None
@@ -127,10 +131,14 @@ class Builder:
 
     # --- leaves
 
-    def _row_locking(self, node: ph.IndexScan) -> ScanLocking | None:
-        """Return the `ScanLocking` that applies a scan's locking clause, or None if it needs none. Also count the
-        scan if it locks rows without NOWAIT.
+    def _row_locking(self, node: ph.IndexScan) -> ViewChoice | None:
+        """Return what applies a scan's locking clause or reads a reference table, or None if the statement's view will
+        do. Also count the scan if it locks rows without NOWAIT.
         """
+        if node.table.is_reference:
+            if not (node.lock or node.wait_policy):
+                return UnderCatalogLease(node.table)
+            self.locked_references.add(node.table.id)
         self._locking += bool(node.lock) and node.wait_policy != "NOWAIT"
         locking = ScanLocking(self.catalog, node) if node.wait_policy else None
         return locking if locking is not None and locking.is_needed else None
@@ -316,7 +324,7 @@ class Builder:
         scan = node.input
         if (
             isinstance(scan, ph.IndexScan)
-            and not scan.stops_early
+            and not (scan.stops_early or scan.table.is_reference)
             and can_aggregate_partially(node.keys, node.aggregates)
         ):
             scans = ScanBuilder(table_codec(self.catalog, scan.table), scan, self.param_count)

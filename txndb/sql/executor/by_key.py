@@ -7,6 +7,7 @@ from typing import Final
 
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan import physical as ph
 
@@ -24,6 +25,13 @@ def is_by_key(plan: ph.Plan, catalog: Catalog) -> bool:
     if isinstance(root, ph.Physical):
         return not (plan.locks or plan.has_effects) and _reads_by_key(root) and reads_table(root)
     return _writes_by_key(root, catalog) and _reads_by_key(ph.rows_of(root))
+
+
+def uses_reference_table(plan: ph.Plan, uses: frozenset[LookupKey], catalog: Catalog) -> bool:
+    """Return whether a plan reads a reference table, or checks a foreign key to one. A batch would lock its rows."""
+    object_ids = {*(plan.scanned_tables or ()), *(key for key in uses if isinstance(key, int))}
+    found = map(catalog.descriptors.get, object_ids)
+    return any(isinstance(table, TableDesc) and table.is_reference for table in found)
 
 
 def _reads_by_key(node: ph.Physical) -> bool:

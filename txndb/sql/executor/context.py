@@ -67,6 +67,12 @@ class SessionTransaction(Protocol):
         Other transactions may then change the referenced rows without enforcing the constraint (rule D11).
         """
 
+    def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
+        """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
+
+    def note_reference_write(self, table: TableDesc) -> None:
+        """Record that rows of a reference table were written, so that the commit raises its version (rule N9)."""
+
 
 class WriteWatcher(Protocol):
     """A running statement that must learn of the rows that other statements change."""

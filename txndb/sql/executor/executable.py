@@ -19,7 +19,7 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.by_key import is_by_key
+from txndb.sql.executor.by_key import is_by_key, uses_reference_table
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.constraints.foreign_keys import parents_to_prefetch
@@ -78,6 +78,9 @@ class Executable:
     changes: Sequence[tuple[int, ModifyTable]] = ()
     published_prefixes: tuple[bytes, ...] = ()
     """If the statement writes to a published table, the key prefix of that table's rows."""
+    locked_references: frozenset[int] = frozenset()
+    """The ids of the reference tables whose rows the plan locks or writes, apart from triggers and cascades."""
+    writes_references = False
     shares_rows = False
     handles_large_values = False
     """Whether the plan has yield points that it reaches only with large values or many rows."""
@@ -124,6 +127,9 @@ class Executable:
         # A query that always runs as a custom plan needs no operators. Those of DML record catalog dependencies.
         if not self.read_only or plan.choices is None or plan.choices.generic_signature is not None:
             self._build(builder or Builder(catalog, len(plan.param_types)))
+        self.may_be_batched = self.is_by_key and not (
+            self.locked_references or uses_reference_table(plan, uses, catalog)
+        )
 
     def _build(self, builder: Builder) -> None:
         plan = self.plan
@@ -139,6 +145,8 @@ class Executable:
                 self.published_prefixes = self.operator.target.codec.primary.location.prefixes
         self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
         self.shares_rows = builder.shares_rows
+        self.locked_references = frozenset(builder.locked_references)
+        self.writes_references = builder.writes_references
         is_large = steps_taken() - steps_before > FUNCTION_NODES
         self.handles_large_values = requirement_count() > requirements_before
         self.may_wait = plan.has_effects or is_large or self.handles_large_values

@@ -34,12 +34,13 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, Tabl
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.plan.physical import Plan
-from txndb.sql.session import migrations
+from txndb.sql.session import migrations, reference_tables
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
@@ -57,6 +58,7 @@ ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without checking that the reads were
 consistent.
 """
+NO_TABLES: Final[frozenset[int]] = frozenset()
 SAVEPOINT_BYTES: Final = 1024
 COPIED_ENTRY_BYTES: Final = 48
 """The memory of each setting and constraint mode that a savepoint copies."""
@@ -74,6 +76,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     deferred: Mark
     pending_notifies: int
     table_events: int
+    written_references: frozenset[int]
     writes_refused: bool
     settings: dict[str, StoredValue]
     local_settings: dict[str, StoredValue | None]
@@ -120,9 +123,11 @@ class Block:
         "table_events",
         "time_us",
         "txn",
+        "uncached_references",
         "uses_sequences",
         "view",
         "writes_refused",
+        "written_references",
         "yield_after_us",
     )
 
@@ -159,6 +164,10 @@ class Block:
         self.counts: TransactionCounts | None = None
         """The counters of the session's database, until this transaction has been counted as ended."""
         self.own_ddl = False
+        self.written_references = self.uncached_references = NO_TABLES
+        """The ids of the reference tables that the transaction has written to, and of those that it no longer reads
+        from the cache (rule N9).
+        """
         self.definitions: Charge | None = None
         """The memory of the descriptors that the transaction's DDL has made."""
         self.audited: tuple[str, ...] = ()
@@ -285,6 +294,42 @@ class Block:
             return False
         assert self.base is not None and self.catalog is not None
         return migrations.is_uncommitted(self.base, self.catalog, table, foreign_key)
+
+    def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
+        """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
+        if self.lease is None or table.id in self.uncached_references:
+            return None
+        return reference_tables.leased_view(self.services, self.lease, table, ordinary)
+
+    def bypass_cache(self, table_ids: frozenset[int], *, writes: bool) -> None:
+        """Begin a statement that locks rows of these reference tables, or that `writes` to one of them.
+
+        A writer will commit as DDL, which waits for older users. So they must be able to wound it.
+        """
+        self.uncached_references |= table_ids
+        if writes and self.txn is not None:
+            self.txn.waits.no_wound = False
+
+    def note_reference_write(self, table: TableDesc) -> None:
+        """Record that rows of a reference table were written, so that the commit raises its version."""
+        assert self.catalog is not None
+        own = self.catalog.descriptors.get(table.id)
+        # A subscription fills indexes that no descriptor names yet. Installing them changes the descriptor anyway.
+        if isinstance(own, TableDesc) and own.primary.id == table.primary.id:
+            self.written_references |= {table.id}
+            self.bypass_cache(self.written_references, writes=True)
+
+    async def _raise_reference_versions(self, txn: Txn, lease: CatalogLease) -> None:
+        """Give each reference table that the transaction has changed a new version, which makes the commit DDL."""
+        catalog = await self.current_catalog()
+        assert self.base is not None
+        tables = reference_tables.with_next_versions(
+            self.base, catalog.tracking(lease.noted), self.written_references
+        )
+        if tables:
+            write_changes(txn, tables, ())
+            self.set_catalog(catalog.with_changes(tables, ()))
+            lease.is_private = False
 
     def set_isolation(self, level: str) -> None:
         """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""
@@ -621,6 +666,8 @@ class Block:
                         else CommitDeadline(self.lease, self.advisory_lease)
                     )
                     self.txn.commit_within(validity)
+                if (self.own_ddl or self.written_references) and self.lease is not None:
+                    await self._raise_reference_versions(self.txn, self.lease)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
                     changes = write_set(self.base, self.catalog)
@@ -721,6 +768,7 @@ class Block:
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
             table_events=len(self.table_events),
+            written_references=self.written_references,
             writes_refused=self.writes_refused,
             settings=dict(settings.values),
             local_settings=dict(settings.replaced),
@@ -764,6 +812,7 @@ class Block:
         if self.definitions is not None:
             self.definitions.resize(savepoint.definition_bytes, may_refuse=False)
         self.audited = savepoint.audited
+        self.written_references = savepoint.written_references
         self.deferred.back_to(savepoint.deferred)
         self.services.statistics.cache.discard(self.table_events, savepoint.table_events)
         if self.pending_notifies is not None:

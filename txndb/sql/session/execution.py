@@ -89,6 +89,8 @@ class Execution:
             and (block.txn is None or block.writes_refused or block.state.has_only_read)
         ):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
+        if executable.locked_references and executes:
+            block.bypass_cache(executable.locked_references, writes=executable.writes_references)
         exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
         if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):
             exec_context.view = block.view

@@ -90,7 +90,7 @@ class Router:
         cached = source.batch_plan
         if cached is None or cached[0] is not catalog.stamp or cached[1] != context.settings_version:
             plan = self._planner.valid_plan(catalog, source)
-            if plan is None or not plan.is_by_key or not source.fits(columns_of(plan)):
+            if plan is None or not plan.may_be_batched or not source.fits(columns_of(plan)):
                 return False
             cached = source.batch_plan = catalog.stamp, context.settings_version, plan
         if not cached[2].read_only and (

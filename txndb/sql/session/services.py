@@ -19,6 +19,7 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.references.cache import ReferenceCache
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
@@ -39,7 +40,7 @@ from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.types.match_time import Worker
-from txndb.txn.api import KV
+from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
 
 PROCESSES_MAX: Final = (1 << 20) - 1
@@ -166,6 +167,7 @@ class SqlServices:
         settings: dict[str, str] | None = None,
         budget: MemoryBudget,
         host: SessionHost,
+        compile_program: ProgramCompiler,
         monotonic_us: Callable[[], int],
     ) -> None:
         self.budget = budget
@@ -210,6 +212,8 @@ class SqlServices:
         """The node's defaults for session parameters, in the form in which SET stores them."""
         self.ids = IdAllocator(kv)
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)
+        self.references = ReferenceCache(budget, monotonic_us)
+        self.compile_program = compile_program
         self.plans: Cache[Executable | bool] = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
         self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE, SYNTAX_TOTAL_MAX)

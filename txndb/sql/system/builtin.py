@@ -30,7 +30,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
-from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
 from txndb.sql.functions.definition import Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
@@ -611,7 +611,9 @@ def pg_language(view: View) -> Iterator[Row]:
 
 def pg_tablespace(view: View) -> Iterator[Row]:
     for name, oid in BUILT_IN_TABLESPACES.items():
-        yield {"oid": oid, "spcname": name, "spcowner": ROOT_ROLE_ID}
+        # Dumps of a cluster without reference tables must not name their tablespace (rule N9).
+        if name != REFERENCE_TABLESPACE or reference_tables(view.catalog):
+            yield {"oid": oid, "spcname": name, "spcowner": ROOT_ROLE_ID}
     for found in view.catalog.tablespaces():
         yield {
             "oid": found.id,

@@ -14,7 +14,18 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker
-from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, item_text, kind_of
+from txndb.sql.catalog.acl.lists import (
+    ALL,
+    CREATE,
+    EXECUTE,
+    LETTERS,
+    SELECT,
+    USAGE,
+    WORDS,
+    Owned,
+    item_text,
+    kind_of,
+)
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
     AclItem,
@@ -25,6 +36,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.names import CatalogNames, by_oid
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.acl import split_item
 from txndb.sql.functions.definition import CatalogFunction
@@ -104,6 +116,8 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
         group = catalog.tablespace(given) if isinstance(given, str) else catalog.by_id(given)
         if isinstance(group, TablespaceDesc):
             return group
+        if given in (REFERENCE_TABLESPACE, BUILT_IN_TABLESPACES[REFERENCE_TABLESPACE]):
+            return CREATE
     if kind in _BUILT_IN_KINDS:
         return _built_in_privileges(context, kind, given)
     oid = given

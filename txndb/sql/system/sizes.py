@@ -27,7 +27,13 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, find_tablespace
+from txndb.sql.catalog.tablespaces import (
+    BUILT_IN_TABLESPACES,
+    REFERENCE_TABLESPACE,
+    find_tablespace,
+    reference_tables,
+    tablespace_oid,
+)
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.functions import relations_by_oid
@@ -127,7 +133,11 @@ def _tablespace_size(context: CatalogContext, name: str | int) -> int | None:
     found = name if isinstance(name, str) else _TABLESPACES.get(name)
     if found == "pg_default":
         objects = (found for one in catalog.databases() for found in (one, *catalog.contents(one.id)))
-        return _objects_bytes(context, [one for one in objects if not getattr(one, "group", None)])
+        return _objects_bytes(
+            context, [one for one in objects if not (isinstance(one, TableDesc) and tablespace_oid(one))]
+        )
+    if found == REFERENCE_TABLESPACE:
+        return _objects_bytes(context, reference_tables(catalog))
     if found == "pg_global":
         if not context.info.acl_checker(catalog).acts_for(READ_ALL_STATS_ID):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for tablespace pg_global")

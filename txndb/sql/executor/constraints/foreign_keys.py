@@ -9,6 +9,7 @@ Invariants:
 1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
 2. Until a foreign key is committed, its checks lock the parent's key itself. Other transactions do not know the
    constraint yet, and so may remove the key without locking its existence key (rule D11).
+3. A parent in a reference table needs no lock, because the catalog lease keeps it until the commit (rule N9).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import CITEXT, MONEY
-from txndb.txn.api import Lock, existence_key_of
+from txndb.txn.api import Lock, ReadView, existence_key_of
 from txndb.txn.coordinator import Transaction
 
 REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
@@ -261,11 +262,19 @@ def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[by
         )
         if is_checked and not x.work.block.is_uncommitted(table, desc):
             reference = reference_of(x.catalog, table, desc)
-            if not reference.parent.table.strategy:
+            if not reference.parent.table.strategy and _leased_parents(reference, x) is None:
                 with suppress(SqlError):  # The check itself reports it, in its turn.
                     keys = reference.keys_of(reference.rows_to_check([], rows))
                     parents += reference.unprotected(keys, keys, x.txn)
     return [key for key in parents if len(key) <= KEY_BYTES_MAX]
+
+
+def _leased_parents(reference: Reference, x: ExecContext) -> ReadView | None:
+    """Return the view in which the parents can be read without locks, if they are in a reference table."""
+    table = reference.parent.table
+    if not table.is_reference or not isinstance(x.txn, Transaction):
+        return None
+    return x.work.block.reference_view(table, x.txn)
 
 
 async def _doubtful_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes]:
@@ -333,28 +342,33 @@ async def check_children(
         locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
     places: dict[bytes, bytes] = {}
     children: list[dict[bytes, Row]] = []
+    missing_keys: set[bytes] = set()
     for reference in references:
         rows = reference.rows_to_check(old, new)
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
         children.append(rows_by_key)
         own_places = reference.places_of(rows_by_key, catalog or x.catalog)
-        if locks_keys or len(new) >= REMEMBERED_ROWS_MIN:
+        if own_places and not locks_keys and (leased := _leased_parents(reference, x)) is not None:
+            values = await leased.get(own_places)
+            missing_keys.update(key for key, value in zip(own_places, values, strict=True) if value is None)
+        elif locks_keys or len(new) >= REMEMBERED_ROWS_MIN:
             places.update(zip(rows_by_key, own_places, strict=True))
         else:
             places.update(reference.unprotected(list(rows_by_key), own_places, txn))
+    parents: dict[bytes, bytes | None]
     if not places:
-        return
-    if locks_keys:
+        parents = {}
+    elif locks_keys:
         parents = dict(zip(places, await txn.get(list(places.values()), Lock.SHARED), strict=True))
     elif len(new) >= REMEMBERED_ROWS_MIN or x.work.locked_parents:
         parents = await _read_unknown_parents(places, x)
     else:
         places = await _doubtful_parents(places, txn)
         parents = await _read_parents(places, txn) if places else {}
-    if None in parents.values():
-        missing_keys = {key for key, value in parents.items() if value is None}
+    if missing_keys or None in parents.values():
+        missing_keys.update(key for key, value in parents.items() if value is None)
         raise _first_violation(references, old, new, missing_keys, x.env)
-    if locks_keys and catalog is None:
+    if parents and locks_keys and catalog is None:
         # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
         # existence key.
         existence_keys = []

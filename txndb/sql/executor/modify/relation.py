@@ -42,6 +42,9 @@ class ResultRelation:
     def __init__(self, builder: Builder, plan: ModifyPlan) -> None:
         self.table = plan.table
         self.codec = table_codec(builder.catalog, plan.table)
+        if plan.table.is_reference:
+            builder.locked_references.add(plan.table.id)
+            builder.writes_references = True
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
         checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)

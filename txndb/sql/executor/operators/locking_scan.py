@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Protocol
 
 from txndb.errors import InternalError, LockTimeoutError
 from txndb.sql.catalog.descriptors import TableDesc
@@ -77,6 +78,13 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
     return existence_keys if keys else None
 
 
+class ViewChoice(Protocol):
+    """Chooses the `ReadView` of a scan that does not lock as the rest of its statement does."""
+
+    def context(self, x: ExecContext) -> ExecContext:
+        """Return the statement's context with the view for this scan."""
+
+
 class ScanLocking:
     """Applies a locking clause and its wait policy (NOWAIT, SKIP LOCKED) to one scan, by choosing its `ReadView`."""
 
@@ -105,10 +113,10 @@ class ScanLocking:
 
 
 class LockingScan(Operator):
-    """Runs a scan under its locking clause, by giving it the `ReadView` that `ScanLocking` chooses."""
+    """Runs a scan under its locking clause or, for a reference table, without locks, by giving it another view."""
 
     input: Operator
-    locking: ScanLocking
+    locking: ViewChoice
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.input.batches(self.locking.context(x))

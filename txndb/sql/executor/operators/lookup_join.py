@@ -14,7 +14,7 @@ from txndb.encoding.rows import join_rows
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.locking_scan import ScanLocking
+from txndb.sql.executor.operators.locking_scan import ViewChoice
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.scan import (
     FIRST_ROWS,
@@ -37,7 +37,7 @@ class LookupJoin(Operator):
     left: Operator
     inner: SpanScan
     pairing: Pairing
-    locking: ScanLocking | None
+    locking: ViewChoice | None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         inner = self.inner

@@ -11,6 +11,7 @@ Invariants:
    actions run at the end of the statement (`constraint_queue`).
 5. A unique key is locked by the statement that frees it, so that another transaction which wants the key waits for
    the outcome. Other index entries are locked at the commit.
+6. Every write to a reference table is reported to the transaction (rule N9).
 """
 
 from __future__ import annotations
@@ -260,6 +261,8 @@ class RowWriter:
         field of `RowChanges`.
         """
         x.work.block.count_rows(self.codec.table.id, len(old), len(new))
+        if self.codec.table.is_reference and (old or new):
+            x.work.block.note_reference_write(self.codec.table)
         if self.published is not None:
             self.published.on_written(txn_of(x), old, new)
         for watcher in x.work.watchers:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, ParamSpec, Protocol
 
-from txndb.errors import TxndbError
+from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
@@ -25,7 +25,7 @@ from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
-from txndb.txn.api import Lock, LockMark, existence_key_of
+from txndb.txn.api import Lock, LockMark, ReadView, existence_key_of
 
 KEYS_MAX: Final = 128
 WRITE_BYTES_MAX: Final = 64 * 1024
@@ -274,6 +274,12 @@ class BatchedStatement:
     def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
         """Return False, because a batch runs no DDL."""
         return False
+
+    def reference_view(self, table: TableDesc, ordinary: ReadView) -> None:
+        """Return None, because a statement starts before its batch has a catalog lease."""
+
+    def note_reference_write(self, table: TableDesc) -> None:
+        raise InternalError(f'a batched statement wrote to the reference table "{table.name}"')
 
 
 class _UnlockedView:

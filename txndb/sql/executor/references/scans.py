@@ -1,0 +1,18 @@
+"""Makes the scans of a reference table read from the node's cache (rule N9)."""
+
+from __future__ import annotations
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.executor.context import ExecContext
+
+
+class UnderCatalogLease:
+    """Takes the place of `ScanLocking` for a scan of a reference table that has no locking clause."""
+
+    def __init__(self, table: TableDesc) -> None:
+        self._table = table
+
+    def context(self, x: ExecContext) -> ExecContext:
+        """Return the statement's context with the view for this scan."""
+        view = x.work.block.reference_view(self._table, x.view)
+        return x if view is None else x.with_view(view)
