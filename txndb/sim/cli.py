@@ -74,7 +74,9 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
 )
 @click.option("--jobs", type=click.IntRange(1), default=1, help="The number of seeds to run in parallel.")
 @click.option(
-    "--colocate", is_flag=True, help="Put every eligible table into a group, in each run that can have one."
+    "--colocate",
+    is_flag=True,
+    help="Put every eligible table into a group, and add a reference table, in each run that can have them.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each seed.")
 @click.option(

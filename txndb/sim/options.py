@@ -110,6 +110,10 @@ COLOCATE: Final = "colocate"
 """The operator action that tests groups. A run that has it puts every eligible table into one during setup."""
 COLOCATE_SHARE: Final = 0.12
 PROCESSOR_TIME_SHARE: Final = 0.1
+
+REFERENCE: Final = "reference"
+"""The operator action that tests reference tables (`txndb.sim.operators.references`)."""
+REFERENCE_SHARE: Final = 0.1
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
@@ -305,8 +309,9 @@ def draw_options(
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
-    means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE`.
-    Optional features use separate random generators, so that adding one does not change the other options of a seed.
+    means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE` and
+    `REFERENCE`. Optional features use separate random generators, so that adding one does not change the other options
+    of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -361,6 +366,9 @@ def draw_options(
         _with_group(options, always=colocates) if sql and (colocates or DATABASE in allowed) else options
     )
     options = _with_processor_time(options) if sql else options
+
+    if sql and (colocates or DATABASE in allowed):
+        options = _with_reference_table(options, always=colocates)
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
     return _with_regions(options, used) if sql else options
 
@@ -445,6 +453,17 @@ def _with_processor_time(options: WorldOptions) -> WorldOptions:
     if derive(options.seed, "processor time").random() >= PROCESSOR_TIME_SHARE:
         return options
     return msgspec.structs.replace(options, clock=msgspec.structs.replace(options.clock, work_us=1_000))
+
+def _with_reference_table(options: WorldOptions, *, always: bool) -> WorldOptions:
+    """Add a reference table to some runs whose cluster version has them."""
+    is_drawn = always or derive(options.seed, REFERENCE).random() < REFERENCE_SHARE
+    if not is_drawn or options.first_version < Since.REFERENCE_TABLES:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (REFERENCE,) * max(1, len(options.database_kinds) // 2),
+        database_every_us=min(options.database_every_us, 400_000),
+    )
 
 
 def _with_sharding(options: WorldOptions) -> WorldOptions:

@@ -8,6 +8,7 @@
 - It repeats historical reads during garbage collection (`txndb.sim.operators.pastreader`).
 - It exercises COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`).
 - It moves tables into a group and out of it (`txndb.sim.operators.colocation`).
+- It writes to a reference table while other nodes read it (`txndb.sim.operators.references`).
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
 
@@ -34,12 +35,23 @@ from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
 from txndb.sim.operators.pastreader import PastReader
+from txndb.sim.operators.references import ReferenceActor
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
 from txndb.sim.operators.streams.consumer import StreamActor
 from txndb.sim.operators.subscriber import Subscriber
-from txndb.sim.options import COLOCATE, FEED_KINDS, JOB, LATE_WRITE, SHARD, STREAM, SUBSCRIPTION, WorldOptions
+from txndb.sim.options import (
+    COLOCATE,
+    FEED_KINDS,
+    JOB,
+    LATE_WRITE,
+    REFERENCE,
+    SHARD,
+    STREAM,
+    SUBSCRIPTION,
+    WorldOptions,
+)
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
@@ -49,7 +61,7 @@ STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
 SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
-COLOCATION_CLIENT = 55_000
+COLOCATION_CLIENT, REFERENCE_CLIENT = 55_000, 57_000
 """The client numbers that the operator's actions use."""
 
 
@@ -80,6 +92,7 @@ class Operator:
         self._options = options
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
         self._colocator = Colocator(client, COLOCATION_CLIENT, trace, problem)
+        self._references = ReferenceActor(client, REFERENCE_CLIENT, trace, problem)
         self._schedule = schedule
         self._trace = trace
         self._workload = workload
@@ -103,6 +116,7 @@ class Operator:
             JOB: self._jobs.act,
             SHARD: self._sharder.act,
             COLOCATE: self._colocator.act,
+            REFERENCE: self._references.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
@@ -124,6 +138,9 @@ class Operator:
             await self._subscriber.set_up()
         if COLOCATE in self._options.database_kinds:
             await self._colocator.set_up(client, derive(self._options.seed, "colocation"))
+        # This comes last, so that its tables are not put into the group.
+        if REFERENCE in self._options.database_kinds:
+            await self._references.set_up(client)
 
     async def run(self) -> None:
         """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still
@@ -170,6 +187,8 @@ class Operator:
         problems = await self._race.check(client)
         if any(act.kind == "schema" for act in self._schedule.taken):
             problems += await self._schema.check(client)
+        if REFERENCE in self._options.database_kinds:
+            problems += await self._references.check(client)
         return problems
 
     async def _act(self, kind: str, rng: Random) -> None:
