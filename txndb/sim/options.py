@@ -454,6 +454,7 @@ def _with_processor_time(options: WorldOptions) -> WorldOptions:
         return options
     return msgspec.structs.replace(options, clock=msgspec.structs.replace(options.clock, work_us=1_000))
 
+
 def _with_reference_table(options: WorldOptions, *, always: bool) -> WorldOptions:
     """Add a reference table to some runs whose cluster version has them."""
     is_drawn = always or derive(options.seed, REFERENCE).random() < REFERENCE_SHARE

@@ -7,6 +7,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, TablespaceDesc
+from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.snapshot import Catalog
 
 REFERENCE_TABLESPACE: Final = "txndb_reference"
@@ -28,6 +29,12 @@ def find_tablespace(catalog: Catalog, name: str) -> TablespaceDesc:
     if found is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'tablespace "{name}" does not exist')
     return found
+
+
+def check_default_tablespace(catalog: Catalog, name: str) -> None:
+    """Raise 22023 unless a value of the setting `default_tablespace` is empty or names a tablespace."""
+    if name and name not in BUILT_IN_TABLESPACES and catalog.tablespace(name) is None:
+        raise SETTINGS["default_tablespace"].invalid(name)
 
 
 def tablespace_oid(table: TableDesc, index: IndexDesc | None = None) -> int:

@@ -15,7 +15,7 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
-from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES
+from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
 from txndb.sql.parse import ast
@@ -58,8 +58,7 @@ async def set_setting(
 async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
     if name.lower() == "default_tablespace" and value and value not in BUILT_IN_TABLESPACES:
         with reading(session.services, block) as used:
-            if (await used.tracking_catalog()).tablespace(value) is None:
-                raise SETTINGS["default_tablespace"].invalid(value)
+            check_default_tablespace(await used.tracking_catalog(), value)
     async with session.context.using_newest_catalog(block) if name.lower() in GUARDED else nullcontext():
         session.context.settings.set_for(name, value, local=local)
     warn_if_misleading(name, value, session.context.locks.warn)

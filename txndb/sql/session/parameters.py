@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.tablespaces import check_default_tablespace
 from txndb.sql.session.settings import Settings, warn_if_misleading
 from txndb.sql.session.transactions import Transactions
 
@@ -54,6 +55,8 @@ class FunctionParameters:
         key = name.lower()
         if key in TRANSACTION_PARAMETERS:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
+        if key == "default_tablespace" and value:
+            check_default_tablespace(self._context.functions.catalog, value)
         warn_if_misleading(key, value, self._context.locks.warn)
         if local and self._transactions.current is None:
             scratch_settings = Settings(settings.defaults)

@@ -19,7 +19,7 @@ from txndb.tools.bench_client import Client, NodeAddress, is_txndb
 from txndb.tools.connections import BenchConnection
 
 GROUP: Final = "bench_warehouses"
-ITEM_TABLESPACE: Final = "pg_default"
+ITEM_TABLESPACE: Final = "txndb_reference"
 """The tablespace of the items, which belong to no warehouse, if the other tables are co-located."""
 FRESH_S: Final = 3.0
 AVOID_S: Final = 30.0
