@@ -198,7 +198,7 @@ def _improves_balance(removed: NodeView, added: NodeView, range_bytes: int, load
     in_group = removed.group_replicas[load.group_id], added.group_replicas[load.group_id]
     return (
         evens_counts(removed.replicas, added.replicas, *in_group, load.group_id)
-        and load.replicas.admits(load.replica_us, removed.replica_us, added.replica_us)
+        and load.replicas.is_undisturbed_by(load.replica_us, removed.replica_us, added.replica_us)
         and (load.is_idle or removed.node != load.main_gateway)
     )
 
@@ -320,7 +320,7 @@ def choose_leader(
         if (
             _rank(view, zone) == _rank(me, zone)
             and evens_counts(me.leases, view.leases, *in_group, group_id)
-            and load.leases.admits(load.lease_us, me.lease_us, view.lease_us)
+            and load.leases.is_undisturbed_by(load.lease_us, me.lease_us, view.lease_us)
         ):
             return view
     return None

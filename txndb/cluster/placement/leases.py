@@ -8,8 +8,9 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.placement.allocator import NodeView, choose_leader, choose_leader_for_load, views_of
-from txndb.cluster.placement.load import RangeLoad
+from txndb.cluster.placement.load import IDLE_US_MAX, RangeLoad, is_turn_of
 from txndb.cluster.placement.store_pool import levels_of, load_of
+from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId
@@ -48,7 +49,9 @@ class LeaseBalancer:
         levels = levels_of(views)
         self._add_unreported(views, now_us)
         leases = [
-            (replica, load_of(replica, levels)) for replica in leaders if replica.leaseholder is not None
+            (replica, load_of(replica, levels, now_us))
+            for replica in leaders
+            if replica.leaseholder is not None
         ]
         leases.sort(key=lambda lease: _order(me, lease[0], lease[1], views, node))
         moved_count = 0
@@ -65,6 +68,8 @@ class LeaseBalancer:
             successor = choose_leader(me, _followers(me, replica, views), zone, load, balance=balance)
             if successor is None:
                 well_placed.add(situation)
+            elif balance and not self._is_due(me, successor, zone, load, len(views)):
+                continue
             elif (not me.is_eligible or not holder.has_long_transaction()) and self._transfer(
                 replica, successor.node
             ):
@@ -75,6 +80,19 @@ class LeaseBalancer:
                 moved_count += 1
                 if moved_count >= TRANSFERS_MAX:
                     return
+
+    def _is_due(
+        self, me: NodeView, successor: NodeView, zone: Zone, load: RangeLoad, node_count: int
+    ) -> bool:
+        """Return whether to make a transfer now. Nodes take turns at balancing busy leases and those of groups."""
+        if load.lease_us > IDLE_US_MAX:
+            needed_moves = (me.lease_us - successor.lease_us) // (2 * load.lease_us)
+        elif load.group_id:
+            needed_moves = (me.group_leases[load.group_id] - successor.group_leases[load.group_id]) // 2
+        else:
+            return True
+        is_required = choose_leader(me, [successor], zone, load, balance=False) is not None
+        return is_required or is_turn_of(me.node, self._node.env.time.wall_us(), node_count, needed_moves)
 
     def _add_unreported(self, views: dict[NodeId, NodeView], now_us: int) -> None:
         """Charge other nodes for the leases that they have just got from here, which their reports may lack."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from txndb.primitives.ids import NodeId
 
-IDLE_US_MAX: Final = 200
+IDLE_US_MAX: Final = 1_000
 """A range whose work takes no more than this is idle. Only counts decide where it goes."""
 DIFFERENCE_US_MIN: Final = 6_000
 """The smallest difference between two nodes for which anything moves."""
@@ -38,8 +38,15 @@ class Level(NamedTuple):
         difference_us = source_us - target_us
         return (
             source_us > 1.1 * self.mean_us
-            and difference_us > max(DIFFERENCE_US_MIN, 0.15 * self.mean_us, 1.5 * moved_us)
+            and difference_us > max(DIFFERENCE_US_MIN, 0.15 * self.mean_us, 1.7 * moved_us)
             and moved_us > max(IDLE_US_MAX, difference_us / 200)
+        )
+
+    def is_undisturbed_by(self, moved_us: int, source_us: int, target_us: int) -> bool:
+        """Return whether work may move for the sake of counts. Under load, only idle ranges even them out."""
+        is_harmless = moved_us <= IDLE_US_MAX or self.mean_us < DIFFERENCE_US_MIN
+        return (is_harmless or source_us - target_us > 2 * moved_us) and self.admits(
+            moved_us, source_us, target_us
         )
 
     def admits(self, moved_us: int, source_us: int, target_us: int) -> bool:
@@ -54,6 +61,15 @@ class Level(NamedTuple):
             or after_us <= 1.05 * self.mean_us
             or difference_us <= max(0.75 * DIFFERENCE_US_MIN, 1.25 * moved_us)
         )
+
+
+def is_turn_of(node: NodeId, wall_us: int, node_count: int, needed_moves: int) -> bool:
+    """Return whether a node may make a move in this second, to even out a difference that takes `needed_moves`.
+
+    All leaders see the same difference between two nodes, and would together overcorrect it. So the fewer moves it
+    needs, the fewer of them act in each second.
+    """
+    return (wall_us // 1_000_000 + node) % node_count < max(1, needed_moves)
 
 
 class RangeLoad(NamedTuple):

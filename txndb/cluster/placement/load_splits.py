@@ -22,7 +22,7 @@ SPLIT_US_MIN: Final = 30_000
 PIECES_PER_NODE: Final = 2
 """Its pieces are then so small that this many make up a node's share."""
 PIECES_MAX: Final = 32
-PIECE_US_MIN: Final = 3_000
+PIECE_US_MIN: Final = 2_500
 SATURATING_US: Final = 150_000
 """A range whose measured steps take this much keeps its node busy. Messages and the log cost about twice as much."""
 ADVICE: Final = (

@@ -26,7 +26,7 @@ from txndb.cluster.placement.allocator import (
 )
 from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.leases import SETTLED_US
-from txndb.cluster.placement.load import RangeLoad
+from txndb.cluster.placement.load import RangeLoad, is_turn_of
 from txndb.cluster.placement.setbacks import Setbacks
 from txndb.cluster.placement.store_pool import StorePool, group_of, levels_of, load_of
 from txndb.cluster.policy import Zone
@@ -116,7 +116,7 @@ class ReplicateQueue:
             nodes = descriptor.nodes()
             range_bytes = _rounded_size(replica)
             ids_are_short = SEQUENCE_MAX - descriptor.next_sequence < SEQUENCES_SPARED
-            load = load_of(replica, levels)
+            load = load_of(replica, levels, now_us)
             situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short, load)
             if situation not in choices:
                 excluded = {*nodes, *unreliable} if ids_are_short else nodes
@@ -202,23 +202,19 @@ class ReplicateQueue:
 
     def _pause_us(self, replica: Replica, change: ReplicaChange, views: dict[NodeId, NodeView]) -> int:
         """Return how long after the last change an optional one may begin."""
+        node = self._node
         added, removed = views_of([change.add, change.remove], views)
-        if change.reason is Reason.LOAD and not self._is_my_turn(replica, removed, added, len(views)):
-            return NEVER_US
-        # The buckets of a new group all begin on the same nodes, so a few moves too many cannot even them out too far.
         group_id = group_of(replica)
-        return BALANCE_EVERY_US // max(
-            1, (removed.group_replicas[group_id] - added.group_replicas[group_id]) // 2
-        )
-
-    def _is_my_turn(self, replica: Replica, removed: NodeView, added: NodeView, node_count: int) -> bool:
-        """Return whether to move a replica for load in this second.
-
-        All leaders see the same difference between two nodes, and would together overcorrect it. So the fewer moves it
-        needs, the fewer leaders act in each second.
-        """
-        needed = max(1, (removed.replica_us - added.replica_us) // max(1, 2 * replica.replica_time.rate_us))
-        return (self._node.env.time.wall_us() // 1_000_000 + self._node.node) % node_count < needed
+        needed_moves = (removed.group_replicas[group_id] - added.group_replicas[group_id]) // 2
+        pause_us = BALANCE_EVERY_US // max(
+            1, needed_moves
+        )  # A new group begins on three nodes, and must spread soon.
+        if change.reason is Reason.LOAD:
+            needed_moves = (removed.replica_us - added.replica_us) // max(1, 2 * replica.replica_time.rate_us)
+        takes_turns = change.reason is Reason.LOAD or group_id
+        if takes_turns and not is_turn_of(node.node, node.env.time.wall_us(), len(views), needed_moves):
+            return NEVER_US
+        return pause_us
 
     def _begin(self, replica: Replica, change: ReplicaChange) -> None:
         assert replica.state is not None
@@ -260,7 +256,7 @@ class ReplicateQueue:
         range_bytes = _rounded_size(replica)
         received_bytes = min(range_bytes, view.disk.stored_bytes)
         view.disk = DiskUse(view.disk.stored_bytes - received_bytes, view.disk.free_bytes + received_bytes)
-        load = load_of(replica, levels_of(views))
+        load = load_of(replica, levels_of(views), self._node.env.time.monotonic_us())
         change = self._pinned_change(descriptor, views, self._choose(replica, views, [view], load))
         now_us = self._node.env.time.monotonic_us()
         self._setbacks.observe(self._node.all_members(), now_us)

@@ -28,6 +28,7 @@ from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.encoding.keys import decode_group_prefix
 from txndb.primitives.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
+from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.releases.versions import Since
 
@@ -37,6 +38,8 @@ LOAD_MIN: Final = 200
 """Changes of a node's requests per second are measured against at least this."""
 AFTER_MOVE_US: Final = 4_000_000
 """For this long after a node has gained or lost a range, it also reports small changes of its processor time."""
+FOLLOWING_US: Final = 30_000_000
+"""The time that clients get to follow the lease of a bucket, before it follows them."""
 CONGESTED_ROUNDS: Final = 5
 RECOVERY_US: Final = 300_000_000
 """A node whose admission queue was long for `CONGESTED_ROUNDS` rounds in a row reports no spare capacity for this long.
@@ -331,10 +334,17 @@ def levels_of(views: Mapping[NodeId, NodeView]) -> tuple[Level, Level]:
     return Level.of([view.lease_us for view in eligible]), Level.of([view.replica_us for view in eligible])
 
 
-def load_of(replica: Replica, levels: tuple[Level, Level]) -> RangeLoad:
+def load_of(replica: Replica, levels: tuple[Level, Level], now_us: int) -> RangeLoad:
     """Return the load of a range that this node leads. Idle ranges get equal values, and so can share decisions."""
     assert replica.leaseholder is not None
-    gateway = replica.leaseholder.meter.demand.main_gateway
+    meter = replica.leaseholder.meter
+    gateway = meter.demand.main_gateway
+    if (
+        group_of(replica)
+        and gateway != node_of(replica.replica_id)
+        and now_us - meter.since_us < FOLLOWING_US
+    ):
+        gateway = None
     load = RangeLoad(
         replica.lease_time.rate_us, replica.replica_time.rate_us, gateway, group_of(replica), *levels
     )
