@@ -173,9 +173,6 @@ class Block:
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
-        """The indexes, as (table id, index id), that the transaction's DDL has dropped or replaced, and whose data must
-        be deleted.
-        """
         self.deferred = Deferred()
         """Deferred constraints, which are checked before the commit."""
         self.table_events: TransactionEvents = []

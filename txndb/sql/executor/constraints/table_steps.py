@@ -19,7 +19,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writes.writer import is_assigned, is_referenced
 
 KeySource = tuple[IndexLocation, bool]
-"""The prefix of a referenced index, and whether its rows are updated. It determines which keys are removed."""
+"""The location of a referenced index, and whether its rows are updated. It determines which keys are removed."""
 
 
 class IncomingKey:
