@@ -205,6 +205,7 @@ def test_ddl_says_what_stays_outside_the_group_and_the_catalog_shows_it():
         ("ALTER TABLE t ALTER k TYPE name", "0A000"),
         ("ALTER INDEX t_pkey SET (bucket_count = 2)", "0A000"),
         ("CREATE TABLE x (k int) TABLESPACE missing", "42704"),
+        ("CREATE VIEW v AS TABLE t; ALTER TABLE v SET TABLESPACE g", "42809"),
         ("SET default_tablespace = missing", "22023"),
         ("CREATE TABLESPACE g", "42710"),
         ("CREATE TABLESPACE pg_mine", "42939"),

@@ -53,6 +53,12 @@ async def alter_view(c: DdlContext, node: AlterView) -> str:
 def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc:
     columns = {column.name: column for column in view.columns}
     match action:
+        case ast.SetOptions(tablespace=str()):
+            raise sql_error(
+                SqlState.WRONG_OBJECT_TYPE,
+                f'ALTER action SET TABLESPACE cannot be performed on relation "{view.name}"',
+                detail="This operation is not supported for views.",
+            )
         case ast.SetOptions():
             kept = tuple(option for option in view.options if option[0] not in dict(action.options))
             view = replace(view, options=kept if action.reset else kept + action.options)
