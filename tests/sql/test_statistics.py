@@ -7,7 +7,7 @@ from txndb.sql.catalog.statistics import UNKNOWN_TABLE
 from txndb.sql.session.redaction import fingerprint
 from txndb.sql.session.statement_stats import Statements
 from txndb.sql.statistics import sampling
-from txndb.sql.statistics.sizes import RangeSize, index_span, measure
+from txndb.sql.statistics.sizes import RangeSize, measure
 
 
 class Example:
@@ -107,7 +107,7 @@ def test_size_of_a_table_with_many_ranges_is_extrapolated_from_three_ranges():
             "CREATE TABLE t (a int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 600)"
         )
         table, view = await example.table(), example.db.kv.snapshot()
-        keys = [key async for batch in view.scan(*index_span(table, table.primary)) for key, _ in batch]
+        keys = [key async for batch in view.scan(*table.row_location.spans[0]) for key, _ in batch]
         bounds = [b"", keys[50], keys[250], keys[350], keys[550], b"\xff"]
 
         async def range_sizes(start, end):  # the first and the last range also hold other tables
