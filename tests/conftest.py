@@ -51,10 +51,15 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def freeze_existing_objects() -> None:
-    """Exclude existing objects from garbage collection, to speed up the frequent collections in simulations."""
+def freeze_existing_objects() -> Iterator[None]:
+    """Exclude existing objects from garbage collection, to speed up the frequent collections in simulations.
+
+    The collection at the end reports a socket or file that was left open in the module that opened it.
+    """
     gc.collect()
     gc.freeze()
+    yield
+    gc.collect()
 
 
 @pytest.fixture(autouse=True, scope="module")

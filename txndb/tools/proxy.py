@@ -51,6 +51,8 @@ class FaultProxy:
         self._delay_s: dict[Link, float] = {}
         self._pipes: dict[_Pipe, None] = {}
         self._servers: list[asyncio.Server] = []
+        self.transports: set[asyncio.Transport] = set()
+        """The open connections, to both sides."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="fault-proxy", daemon=True)
         self._thread.start()
@@ -135,11 +137,20 @@ class FaultProxy:
             pipe.flush_if_unblocked()
 
     async def _close(self) -> None:
+        # asyncio leaks a connection if its server is closed between accepting it and making its transport. So the
+        # servers first stop accepting, and the accepted connections get their transports in the next iteration.
+        for server in self._servers:
+            self._loop.remove_reader(server.sockets[0].fileno())
+        await asyncio.sleep(0)
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         for server in self._servers:
             server.close()
-        for pipe in list(self._pipes):
-            pipe.abort()
-        await asyncio.sleep(0)
+        for transport in list(self.transports):
+            transport.abort()
+        await asyncio.sleep(0)  # The transports close their sockets in the next iteration.
 
     def is_blocked(self, link: Link) -> bool:
         return link in self._blocked
@@ -257,6 +268,7 @@ class _Front(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._proxy.transports.add(self._transport)
         self._dialling = asyncio.get_running_loop().create_task(self._dial())
 
     async def _dial(self) -> None:
@@ -264,7 +276,7 @@ class _Front(asyncio.Protocol):
         dialler = self._proxy.dialling_node(self._transport) if self._filter is None else 0
         try:
             loop = asyncio.get_running_loop()
-            upstream, _ = await loop.create_connection(lambda: _Back(self), *self._address)
+            upstream, _ = await loop.create_connection(lambda: _Back(self._proxy, self), *self._address)
         except OSError:
             self._transport.abort()
             return
@@ -298,6 +310,7 @@ class _Front(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._proxy.transports.discard(self._transport)
         self.end()
 
     def end(self) -> None:
@@ -313,11 +326,18 @@ class _Front(asyncio.Protocol):
 class _Back(asyncio.Protocol):
     """The proxy's connection to the target node."""
 
-    def __init__(self, front: _Front) -> None:
+    def __init__(self, proxy: FaultProxy, front: _Front) -> None:
+        self._proxy = proxy
         self._front = front
+        self._transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._proxy.transports.add(self._transport)
 
     def data_received(self, data: bytes) -> None:
         self._front.from_upstream(data)
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._proxy.transports.discard(self._transport)
         self._front.end()
