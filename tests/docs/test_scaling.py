@@ -15,7 +15,7 @@ from txndb.tools.localcluster import LocalCluster
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/scaling.md"
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-PLACES = "SELECT DISTINCT tablespace FROM pg_indexes WHERE schemaname = 'public'"
+PLACES = "SELECT DISTINCT tablespace FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1"
 
 
 def run_sql(url, sql):
@@ -48,7 +48,7 @@ def test_scaling_examples_run_and_route_a_tenant_to_its_leaseholder(tmp_path, mo
                 assert capsys.readouterr().out == block
             elif "--join" in block:
                 cluster.add()
-        assert run_sql(url, f"{PLACES};") == [("shop",)]
+        assert run_sql(url, f"{PLACES};") == [("shop",), ("txndb_reference",)]
 
         def is_routed():
             with names["engine_for"](7).connect() as connection:

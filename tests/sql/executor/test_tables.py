@@ -52,7 +52,7 @@ async def _check_indexes(db: Database) -> int:
         await txn.rollback()
     for values in codec.index_values:
         wanted = dict(pair for row in stored for pair in values.keys(row).items())
-        assert await _entries(db, values.prefix, prefix_end(values.prefix)) == wanted
+        assert await _entries(db, *values.spans[0]) == wanted
     for index in codec.secondary:
         wanted = dict(codec.entry(index, r) for r in stored if index.holds(r))
         assert await _entries(db, *index.spans[0]) == wanted

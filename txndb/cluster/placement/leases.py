@@ -96,7 +96,7 @@ class LeaseBalancer:
 
     def _add_unreported(self, views: dict[NodeId, NodeView], now_us: int) -> None:
         """Charge other nodes for the leases that they have just got from here, which their reports may lack."""
-        self._unreported = [one for one in self._unreported if now_us - one[0] < REPORTED_US]
+        self._unreported = [move for move in self._unreported if now_us - move[0] < REPORTED_US]
         for _, target, lease_us in self._unreported:
             if target in views:
                 views[target].lease_us += lease_us

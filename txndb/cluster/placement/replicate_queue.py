@@ -100,7 +100,9 @@ class ReplicateQueue:
         # Each leader lists the nodes starting at its own id, so that leaders break ties differently.
         ring = sorted(views.values(), key=lambda view: view.node < self._node.node)
         levels = levels_of(views)
-        self._changed_us = {one.range_id: self._changed_us.get(one.range_id, 0) for one in leaders}
+        self._changed_us = {
+            replica.range_id: self._changed_us.get(replica.range_id, 0) for replica in leaders
+        }
         choices: dict[tuple[tuple[NodeId, ...], Zone, int, bool, RangeLoad], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:

@@ -324,8 +324,8 @@ class StorePool:
 
 def group_of(replica: Replica) -> int:
     """Return the id of the group in which a range begins, or 0."""
-    found = replica.state and decode_group_prefix(replica.state.descriptor.start)
-    return found[0] if found else 0
+    group = replica.state and decode_group_prefix(replica.state.descriptor.start)
+    return group[0] if group else 0
 
 
 def levels_of(views: Mapping[NodeId, NodeView]) -> tuple[Level, Level]:

@@ -427,7 +427,7 @@ class Committer:
     def _count_ranges(self) -> int:
         written = (self._gateway.sender.cached(first_key) for first_key, _ in self._participants.sent)
         return len(
-            {*self._attempt.footprint.range_ids, *(one.range_id for one in written if one is not None)}
+            {*self._attempt.footprint.range_ids, *(route.range_id for route in written if route is not None)}
         )
 
     def _cleanup(self) -> Cleanup:
