@@ -193,3 +193,14 @@ def test_a_busy_range_whose_commits_span_it_is_named_with_advice():
     world.until(lambda: world.sql(named), 60, 2)
     assert "CREATE TABLESPACE" in world.log_lines_with("range 2 keeps its node busy")[0]
     assert len(world.ranges()) == 1
+
+
+@pytest.mark.slow
+def test_two_equally_busy_ranges_on_three_nodes_are_not_split():
+    world = PlaceWorld(ranges=2)
+    loaded(world, lambda rng: [f"UPDATE t SET v = '' WHERE k = {rng.randrange(ROWS)}"] * 2)
+    world.wait(25)
+    assert len(world.ranges()) == 2
+    assert (
+        len(world.sql("SELECT FROM txndb_internal.range_load WHERE range_id > 1 AND lease_cpu > 0.03")) == 2
+    )

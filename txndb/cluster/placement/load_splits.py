@@ -21,6 +21,10 @@ SPLIT_US_MIN: Final = 30_000
 """A range is split if its lease takes more processor time per second than this, and more than a node's fair share."""
 PIECES_PER_NODE: Final = 2
 """Its pieces are then so small that this many make up a node's share."""
+SHARES_WITHOUT_OTHER_NODES: Final = 2
+"""If every node has a replica, a range must take this many shares. A split then relieves no node of the log, and
+smaller batches cost more than evening out a smaller difference gains.
+"""
 PIECES_MAX: Final = 32
 PIECE_US_MIN: Final = 2_500
 SATURATING_US: Final = 150_000
@@ -94,9 +98,15 @@ class LoadSplitter:
         if lease_us < SPLIT_US_MIN or has_one_gateway or node.version_in_use < Since.PROCESSOR_TIME:
             return count
         share_us = max(1, levels_of(self._store_pool.views())[0].mean_us)
-        if lease_us <= share_us:
+        if lease_us <= share_us * (
+            1 if self._has_other_nodes(replica.leaseholder) else SHARES_WITHOUT_OTHER_NODES
+        ):
             return count
         return min(PIECES_PER_NODE * lease_us // share_us, lease_us // PIECE_US_MIN, PIECES_MAX)
+
+    def _has_other_nodes(self, holder: Leaseholder) -> bool:
+        """Return whether the cluster has more live nodes than a range has replicas."""
+        return len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
 
     async def _split_range(self, replica: Replica, holder: Leaseholder, boundary: bytes | None) -> None:
         range_id = holder.state.range_id
@@ -113,8 +123,7 @@ class LoadSplitter:
             del self.splitting[range_id]
 
     async def _find_split_keys(self, replica: Replica, holder: Leaseholder) -> list[bytes]:
-        has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
-        holder.meter.begin_sampling(divides_batches=has_other_nodes)
+        holder.meter.begin_sampling(divides_batches=self._has_other_nodes(holder))
         await asyncio.sleep(SAMPLING_S)
         piece_count = self._piece_count(replica)
         split_keys = [key for key in holder.meter.cuts(piece_count) if key > TABLES]
