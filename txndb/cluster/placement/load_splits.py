@@ -22,8 +22,8 @@ SPLIT_US_MIN: Final = 30_000
 PIECES_PER_NODE: Final = 2
 """Its pieces are then so small that this many make up a node's share."""
 SHARES_WITHOUT_OTHER_NODES: Final = 2
-"""If every node has a replica, a range must take this many shares. A split then relieves no node of the log, and
-smaller batches cost more than evening out a smaller difference gains.
+"""If every node has a replica, a lease must take this many shares and keep its node busy. A split then relieves no
+node of the log, and it makes batches smaller.
 """
 PIECES_MAX: Final = 32
 PIECE_US_MIN: Final = 2_500
@@ -98,9 +98,10 @@ class LoadSplitter:
         if lease_us < SPLIT_US_MIN or has_one_gateway or node.version_in_use < Since.PROCESSOR_TIME:
             return count
         share_us = max(1, levels_of(self._store_pool.views())[0].mean_us)
-        if lease_us <= share_us * (
-            1 if self._has_other_nodes(replica.leaseholder) else SHARES_WITHOUT_OTHER_NODES
-        ):
+        limit_us = share_us
+        if not self._has_other_nodes(replica.leaseholder):
+            limit_us = max(SHARES_WITHOUT_OTHER_NODES * share_us, SATURATING_US)
+        if lease_us <= limit_us:
             return count
         return min(PIECES_PER_NODE * lease_us // share_us, lease_us // PIECE_US_MIN, PIECES_MAX)
 
