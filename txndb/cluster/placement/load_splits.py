@@ -21,10 +21,6 @@ SPLIT_US_MIN: Final = 30_000
 """A range is split if its lease takes more processor time per second than this, and more than a node's fair share."""
 PIECES_PER_NODE: Final = 2
 """Its pieces are then so small that this many make up a node's share."""
-SHARES_WITHOUT_OTHER_NODES: Final = 2
-"""If every node has a replica, a lease must take this many shares and keep its node busy. A split then relieves no
-node of the log, and it makes batches smaller.
-"""
 PIECES_MAX: Final = 32
 PIECE_US_MIN: Final = 2_500
 SATURATING_US: Final = 150_000
@@ -98,16 +94,9 @@ class LoadSplitter:
         if lease_us < SPLIT_US_MIN or has_one_gateway or node.version_in_use < Since.PROCESSOR_TIME:
             return count
         share_us = max(1, levels_of(self._store_pool.views())[0].mean_us)
-        limit_us = share_us
-        if not self._has_other_nodes(replica.leaseholder):
-            limit_us = max(SHARES_WITHOUT_OTHER_NODES * share_us, SATURATING_US)
-        if lease_us <= limit_us:
+        if lease_us <= share_us:
             return count
         return min(PIECES_PER_NODE * lease_us // share_us, lease_us // PIECE_US_MIN, PIECES_MAX)
-
-    def _has_other_nodes(self, holder: Leaseholder) -> bool:
-        """Return whether the cluster has more live nodes than a range has replicas."""
-        return len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
 
     async def _split_range(self, replica: Replica, holder: Leaseholder, boundary: bytes | None) -> None:
         range_id = holder.state.range_id
@@ -124,16 +113,19 @@ class LoadSplitter:
             del self.splitting[range_id]
 
     async def _find_split_keys(self, replica: Replica, holder: Leaseholder) -> list[bytes]:
-        holder.meter.begin_sampling(divides_batches=self._has_other_nodes(holder))
+        has_other_nodes = len(self._node.live_peers) >= len(holder.state.descriptor.replicas)
+        holder.meter.begin_sampling(divides_batches=has_other_nodes)
         await asyncio.sleep(SAMPLING_S)
         piece_count = self._piece_count(replica)
-        split_keys = [key for key in holder.meter.cuts(piece_count) if key > TABLES]
+        split_keys = [key for key in holder.meter.cuts(piece_count if has_other_nodes else 2) if key > TABLES]
         if piece_count == 1:
             return []
         if not split_keys and _whole_us(replica) > SATURATING_US and not holder.meter.is_indivisible:
             holder.meter.is_indivisible = True
             self._node.env.event(f"range {replica.range_id} {ADVICE}")
-        return split_keys
+        # If every node has a replica, a split relieves no node of the log, and makes batches smaller.
+        has_many_requests = holder.meter.load > self._node.policy.settings.range_split_load
+        return split_keys if has_other_nodes or has_many_requests else []
 
 
 def _whole_us(replica: Replica) -> int:
