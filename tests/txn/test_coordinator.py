@@ -10,7 +10,7 @@ import asyncio
 
 import pytest
 
-from tests.support.txn.fakes import FakeGateway, Lease, at, descriptor, run
+from tests.support.txn.fakes import START_US, FakeGateway, Lease, at, descriptor, run
 from txndb.clock import Clock
 from txndb.errors import DiskFullError, LimitError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.primitives.ids import RangeId, Timestamp
@@ -26,6 +26,12 @@ WOUNDED = api.Wounded("its locks were lost")
 
 def committed(micros: int) -> api.Outcome:
     return api.Outcome(api.OutcomeStatus.COMMITTED, at(micros), [])
+
+
+def prepared_at(gateway: FakeGateway, micros: int) -> api.Prepared:
+    """Return a prepare's response with this bound, and move the clock past it."""
+    gateway.time.now_us = START_US + micros + 1
+    return api.Prepared(at(micros))
 
 
 def test_M2_transaction_within_one_range_commits_in_one_phase() -> None:
@@ -243,7 +249,7 @@ def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_commit_decisi
             pass
         txn.put(b"b", b"1")
         txn.put(b"p", b"1")
-        gateway.holders.script(api.Prepare, 2, api.Prepared(at(900_000)))
+        gateway.holders.script(api.Prepare, 2, lambda _: prepared_at(gateway, 900_000))
         assert await txn.commit() == at(900_000)
 
     gateway = run(scenario)
@@ -251,6 +257,19 @@ def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_commit_decisi
     assert [(r.at, r.locks) for r in validations] == [(at(900_000), [(b"c", b"e")])]
     log = gateway.holders.log
     assert log.index("Validate r1 c..e") < log.index("Decide r1")
+
+
+def test_M4_commit_is_aborted_if_the_gateway_cannot_wait_for_its_timestamp() -> None:
+    async def scenario(gateway: FakeGateway) -> None:
+        txn = gateway.begin()
+        await txn.get([b"b"])
+        txn.put(b"p", b"1")
+        gateway.holders.script(api.Prepare, 2, api.Prepared(at(60_000_000)))
+        with pytest.raises(UnavailableError, match="clock"):
+            await txn.commit()
+
+    log = run(scenario).holders.log
+    assert "Decide r2" not in log and "Recover r2" in log
 
 
 def test_M4_transaction_that_lost_a_read_lock_is_recorded_as_aborted() -> None:
@@ -521,7 +540,7 @@ def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() 
         def split_and_respond(request: api.Prepare) -> api.Response:
             gateway.holders.split(1, b"f", 3)
             gateway.holders.split(2, b"o", 4)
-            return api.Prepared(at(900_000))
+            return prepared_at(gateway, 900_000)
 
         gateway.holders.script(api.Prepare, 2, split_and_respond)
         assert await txn.commit() == at(900_000)
@@ -583,7 +602,7 @@ def test_D1_transaction_aborts_if_its_catalog_lease_ends_before_its_commit_times
         txn.put(b"b", b"1")
         txn.put(b"p", b"1")
         txn.commit_within(Lease(Timestamp(0), at(500_000)))
-        gateway.holders.script(api.Prepare, 2, api.Prepared(at(900_000)))
+        gateway.holders.script(api.Prepare, 2, lambda _: prepared_at(gateway, 900_000))
         with pytest.raises(RetryError):
             await txn.commit()
 
@@ -597,7 +616,7 @@ def test_D3_commit_succeeds_if_the_catalog_lease_is_renewed_while_preparing() ->
 
         def renew(request: api.Prepare) -> api.Response:
             lease.not_after = at(1_000_000)
-            return api.Prepared(at(900_000))
+            return prepared_at(gateway, 900_000)
 
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)

@@ -22,7 +22,7 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError
+from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError, UnavailableError
 from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -347,14 +347,19 @@ class Committer:
 
         If this node's clock is unreliable or far behind, ask the range that records the outcome, which waits instead.
         """
+        if await self._wait_until_past(commit_ts):
+            return api.Outcome(api.OutcomeStatus.COMMITTED, commit_ts, [])
+        return await self._anchor.ask_outcome()
+
+    async def _wait_until_past(self, commit_ts: Timestamp) -> bool:
+        """Wait until `commit_ts` has passed. Return False if this node's clock is unreliable or far behind."""
         clock = self._gateway.clock
-        waited_us = 0
         while clock.within_bound() and (wait_us := clock.wait_us_until_past(commit_ts)) <= FUTURE_US_MAX:
             if wait_us <= 0:
-                return api.Outcome(api.OutcomeStatus.COMMITTED, commit_ts, [], commit_wait_us=waited_us)
-            waited_us += wait_us
+                return True
+            self._attempt.commit_wait_us += wait_us
             await asyncio.sleep(wait_us / 1e6)
-        return await self._anchor.ask_outcome()
+        return False
 
     async def _two_phase(self) -> api.Outcome:
         attempt = self._attempt
@@ -370,6 +375,12 @@ class Committer:
         commit_ts = max(await self._participants.prepare(candidate_ts), attempt.bounds.not_before)
 
         self._state.enter(Phase.VALIDATING)
+        # A lock can be lost right after its validation, and its next holder must see this commit (rule M4).
+        if attempt.footprint.spans and not await self._wait_until_past(commit_ts):
+            raise UnavailableError(
+                "this node's clock is unreliable or far behind, so the transaction was not committed",
+                hint="Use another node until its clock is synchronized.",
+            )
         await _validate_reads(self._gateway, attempt, commit_ts)
         attempt.check_catalog_lease(commit_ts)
         attempt.check_not_wounded()
@@ -402,7 +413,7 @@ class Committer:
             is_implicit = state.phase is Phase.COMMIT_WAIT
             state.enter(Phase.COMMITTED)
             self._gateway.clock.observe(outcome.at)
-            self._attempt.commit_wait_us = outcome.commit_wait_us
+            self._attempt.commit_wait_us += outcome.commit_wait_us
             self._attempt.committed_range_count = (
                 1 if state.protocol is CommitProtocol.ONE_PHASE else self._count_ranges()
             )
