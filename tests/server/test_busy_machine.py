@@ -22,7 +22,7 @@ import psycopg
 import pytest
 
 from tests.support.waiting import wait_until
-from txndb.cluster.loop_watch import STARVED_LATE_US
+from txndb.cluster.loop_watch import PUNCTUAL_US
 from txndb.host.platform import resident_bytes_of
 from txndb.resources.limits import BUSY_US_MAX, HEARTBEAT_US
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
@@ -247,6 +247,6 @@ def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
                 assert after == before or silent_us >= BUSY_US_MAX
                 before = after
                 # With one pause right after another, the node would be slow, and transfer its leases.
-                wait_until(lambda: loop_lag_us(leader) < STARVED_LATE_US)
+                wait_until(lambda: loop_lag_us(leader) < PUNCTUAL_US)
             leader.kill()
             connection.execute("INSERT INTO t VALUES (10)")

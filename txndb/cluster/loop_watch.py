@@ -13,9 +13,14 @@ STARVED_LATE_US: Final = 30_000
 STARVED_SHARE: Final = 0.1
 """A shorter delay is enough if the process used less than this share of a core, because load does not explain it."""
 SLOW_WINDOWS: Final = 4
-"""The node is slow once its loop has been late in this many windows in a row.
+"""The node is slow once its loop has been late in this many windows.
 
 Those in which it was starved count twice. So neither one suspension nor a few long steps make it slow.
+"""
+PUNCTUAL_US: Final = 5_000
+"""A window that is not late takes back one late window, or all of them if the node was busy or its delay is below this.
+
+Under a CPU quota, the delay of an idle node varies from one window to the next.
 """
 GAP_US: Final = 1_000_000
 PROBLEM: Final = (
@@ -54,8 +59,12 @@ class LoopWatch:
         processor_us = self._time.processor_us()
         is_starved = processor_us - self._processor_us < STARVED_SHARE * self._window_us
         self.lag_us = max(0, self._window_us // self._window_ticks - self._period_us)
-        is_late = self.lag_us >= (STARVED_LATE_US if is_starved else LATE_US)
-        self._late_windows = self._late_windows + (2 if is_starved else 1) if is_late else 0
+        if self.lag_us >= (STARVED_LATE_US if is_starved else LATE_US):
+            self._late_windows += 2 if is_starved else 1
+        elif is_starved and self.lag_us >= PUNCTUAL_US:
+            self._late_windows = max(0, min(self._late_windows, SLOW_WINDOWS) - 1)
+        else:
+            self._late_windows = 0
         self._processor_us = processor_us
         self._window_us = self._window_ticks = 0
 
