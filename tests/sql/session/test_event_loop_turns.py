@@ -14,7 +14,7 @@ from tests.support.sql.harness import new_session, outcome, run_async
 from tests.support.timing import assert_fewer_steps
 from txndb.ranges.reading import ReplicaReader
 from txndb.sql.types import match_time
-from txndb.sql.types.text import patterns
+from txndb.sql.types.text import patterns, strings
 
 TURN_STEPS_MAX = 3_000_000
 SETUP = (
@@ -44,6 +44,8 @@ STATEMENTS = {
         "SELECT md5(repeat('ab', 5000000) || 'c')",
         hashlib.md5(b"ab" * 5_000_000 + b"c").hexdigest(),
     ),
+    "trimming with a long set": ("SELECT btrim(repeat('a', 300000) || 'c', repeat('b', 100000) || 'a')", "c"),
+    "translating a huge string": ("SELECT length(translate(repeat('äb', 5000000), 'äb', 'c'))", "5000000"),
     "long pattern": ("SELECT repeat('ab', 20001) LIKE '%' || repeat('a_', 20000) || 'ab'", "t"),
     "slow matches": (f"SELECT count(*) FROM (SELECT {SLOW} AS m FROM t OFFSET 0) s WHERE NOT m", "16"),
     "slow pushed-down matches": (f"SELECT count(*) FROM t WHERE NOT {SLOW}", "16"),
@@ -119,6 +121,19 @@ def test_long_like_pattern_is_matched_in_parts_with_the_same_results(monkeypatch
         for number in range(1, 512):
             text = f"{number:b}"[1:].replace("0", "a").replace("1", "b")
             assert patterns.like(text, pattern) == bool(plain.fullmatch(text))
+
+
+def test_long_value_is_trimmed_and_translated_in_pieces_with_the_same_results(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(strings, "PIECE_LENGTH", 3)
+    for number in range(1, 512):
+        text = f"{number:b}"[1:]
+        assert strings.translate(text, "01", "x") == "x" * text.count("0")
+        for characters in ("", "0", "01", "2220"):
+            assert strings.btrim(text, characters) == text.strip(characters)
+            assert strings.ltrim(text, characters) == text.lstrip(characters)
+            assert strings.rtrim(text.encode(), characters.encode()) == text.rstrip(characters).encode()
 
 
 def test_row_whose_filter_times_out_at_the_leaseholder_counts_as_matching_so_that_it_is_locked() -> None:

@@ -10,12 +10,24 @@ from typing import AnyStr, Final, NoReturn
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import CACHED_LENGTH_MAX, PART_BYTES, Progress, check_room, counted, joined, paced
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    CHUNK_PARTS,
+    PART_BYTES,
+    Progress,
+    check_room,
+    counted,
+    joined,
+    paced,
+    pause,
+)
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 INT4_MAX: Final = 2**31 - 1
+PIECE_LENGTH: Final = 256 * 1024
+"""A long value is trimmed or translated in pieces of at most this length, with pauses between them."""
 
 
 def too_long() -> NoReturn:
@@ -50,16 +62,38 @@ def join(separator: str, texts: list[str]) -> str:
     return separator.join(texts)
 
 
-def btrim(value: str, characters: str = " ") -> str:
-    return value.strip(characters) if characters else value
+def btrim(value: Datum, characters: Datum = " ") -> Datum:
+    if len(value) * len(characters) <= PIECE_LENGTH:
+        return value.strip(characters)
+    return rtrim(ltrim(value, characters), characters)
 
 
-def ltrim(value: str, characters: str = " ") -> str:
-    return value.lstrip(characters) if characters else value
+def ltrim(value: Datum, characters: Datum = " ") -> Datum:
+    if len(value) * len(characters) <= PIECE_LENGTH:
+        return value.lstrip(characters)
+    length = _trimmed_at_once(characters)
+    for start in range(0, len(value), length):
+        if kept := value[start : start + length].lstrip(characters):
+            return value[min(start + length, len(value)) - len(kept) :]
+        pause(CHUNK_PARTS)
+    return value[:0]
 
 
-def rtrim(value: str, characters: str = " ") -> str:
-    return value.rstrip(characters) if characters else value
+def rtrim(value: Datum, characters: Datum = " ") -> Datum:
+    if len(value) * len(characters) <= PIECE_LENGTH:
+        return value.rstrip(characters)
+    length = _trimmed_at_once(characters)
+    for end in range(len(value), 0, -length):
+        start = max(0, end - length)
+        if kept := value[start:end].rstrip(characters):
+            return value[: start + len(kept)]
+        pause(CHUNK_PARTS)
+    return value[:0]
+
+
+def _trimmed_at_once(characters: Datum) -> int:
+    """Return the length of a piece. Each of its characters is searched for in the set, so a long set shortens it."""
+    return max(1, PIECE_LENGTH // (1 + len(characters) // 64))
 
 
 def octet_length(value: str) -> int:
@@ -265,9 +299,12 @@ def quote_nullable(value: str | None) -> str:
 
 def translate(value: str, old: str, new: str) -> str:
     table: dict[int, str | None] = {}
-    for at, have in enumerate(old):
+    for at, have in enumerate(paced(old)):
         table.setdefault(ord(have), new[at] if at < len(new) else None)
-    return value.translate(table)
+    if len(value) <= PIECE_LENGTH:
+        return value.translate(table)
+    starts = range(0, len(value), PIECE_LENGTH)
+    return joined("", (value[start : start + PIECE_LENGTH].translate(table) for start in starts))
 
 
 def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -> AnyStr:
