@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.handovers import Handovers
+from txndb.cluster.policy import Policy
 from txndb.encoding.keys import TABLES
 from txndb.errors import RetryError, UnavailableError
 from txndb.ranges import api, handover
 from txndb.ranges.replica import Replica
 from txndb.releases.versions import Since
+from txndb.sim.machine.network import NetworkOptions
 from txndb.txn.commit import write_set
 
 ROWS = 120
@@ -142,3 +145,27 @@ def test_L4_large_commit_survives_lease_transfers_at_every_stage(level, escalate
     assert world.node(1).store.slots[first.range_id].replica.raft.term > first_term + 3
     expected = [(sum(k + 1 for k in range(ROWS) if k % 7),)]
     assert world.at(1, "SELECT sum(v) FROM t") == world.at(2, "SELECT sum(v) FROM t WHERE v > 0") == expected
+
+
+def test_C1_commits_survive_a_change_of_replicas_that_removes_the_leader():
+    """The lease is transferred when the joint configuration applies, and so before the commits behind it."""
+    localities = [f"region={region},zone={zone}" for region in "ab" for zone in "xyz"]
+    network = NetworkOptions(latency_mean_us=10_000)
+    world = _world(started=6, machines=6, policy=Policy(), localities=localities, network=network)
+    keys = itertools.count(ROWS)
+
+    def leading_regions():
+        return {"ab"[number > 3] for number, replica in _leaders(world) if replica.range_id == 3}
+
+    async def insert_until_led_from(region, session):
+        while leading_regions() != {region}:
+            for sql in ("BEGIN", f"INSERT INTO t VALUES ({next(keys)}, 0)", "COMMIT"):
+                await session.execute(sql)
+
+    sessions = [world.connect(number) for number in range(1, 7) for _ in range(2)]
+    for region in "bab":
+        world.at(1, f"ALTER TABLE t CONFIGURE ZONE USING constraints = '[+region={region}]'")
+        clients = [world.start(insert_until_led_from(region, session)) for session in sessions]
+        for client in clients:
+            world.finish(client)
+    assert world.at(1, "SELECT count(*) FROM t") == [(next(keys),)]

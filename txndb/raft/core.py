@@ -1240,11 +1240,16 @@ class Raft:
         self._must_follow(config)
         return self._append_own(KIND_CONFIG, config.encode())
 
+    @property
+    def config_index(self) -> int:
+        """The index of the last configuration in the log, or an applied index if the log has none."""
+        return self._configs[-1][0]
+
     def is_settled(self) -> bool:
         """Whether the leader has committed an entry of its term and applied the last configuration, so that it may
         propose another (G2).
         """
-        return self.commit >= self._term_start and self._configs[-1][0] <= self.applied
+        return self.commit >= self._term_start and self.config_index <= self.applied
 
     def _must_follow(self, config: Config) -> None:
         """Raise unless it is safe to change from the current configuration to `config`.

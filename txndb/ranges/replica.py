@@ -270,6 +270,9 @@ class Replica:
         self.out.append(RAFT_READY)
         return index
 
+    def config_index(self) -> int:
+        return self.raft.config_index
+
     def lease_valid(self) -> bool:
         """Check the lease by a fresh clock reading (L2). It is invalid while the clock is not trusted (T1)."""
         now_us = self._clock.source.monotonic_us()

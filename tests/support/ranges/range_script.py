@@ -186,6 +186,10 @@ class ScriptRange:
         self.out.append(f"propose {format_command(command)}")
         return self.appended + len(self.log)
 
+    def config_index(self) -> int:
+        """Return 0, so that scripts can show how commands behind a configuration are rejected."""
+        return 0
+
     def lease_valid(self) -> bool:
         return self.lease and self.clock_trusted()
 

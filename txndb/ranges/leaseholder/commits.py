@@ -118,7 +118,7 @@ def on_fix_bound(parts: Parts, request: api.FixBound, handle: Handle) -> Reply:
     if attempt in parts.proposals.by_attempt:
         return parts.waits.for_attempt(attempt, handle, request)
     if parts.boundaries.pending_split is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
     bound = parts.timestamps.choose_bound(request.candidate)
     if (reply := parts.timestamps.admit_commit(bound, handle, request)) is not None:
         return reply
@@ -157,7 +157,10 @@ def _admit(
         return api.Wounded("its locks do not cover what it commits", request.anchor)
 
     if boundaries.pending_split is not None and boundaries.split_key() is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
+    if parts.leadership.config_index() > parts.state.applied_index:
+        # The command would be rejected behind that entry (C1), and a lease transfer meanwhile would drop its locks.
+        return parts.waits.for_descriptor(handle, request)
     if parts.throttle.until_us and parts.throttle.park_if_paused(handle, request):
         return DEFERRED
 

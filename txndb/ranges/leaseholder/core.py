@@ -290,6 +290,8 @@ class Leaseholder:
         """Complete the proposal of an applied log entry, and dispatch the requests that waited for it."""
         proposal = self._proposals.take_applied(effect)
         if proposal is None:
+            if effect.command is None:  # The entry may have been a configuration.
+                self._redispatch(self._waits.take_for_descriptor())
             return
         if proposal is self._boundaries.pending_merge:
             self._boundaries.end_merge()
@@ -299,7 +301,7 @@ class Leaseholder:
             COMPLETIONS.get(type(proposal.command), acknowledge)(self._parts, proposal, effect)
         if proposal is self._boundaries.pending_split:
             self._boundaries.end_split()
-            self._redispatch(self._waits.take_for_split())
+            self._redispatch(self._waits.take_for_descriptor())
         if self._waits.by_attempt:
             for attempt in proposal.attempts:
                 self._locking.wake_waiters_for(attempt)

@@ -25,7 +25,7 @@ def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
     if compat.ingest_lacks_locks(request, parts.locks):
         return parts.locking.explain_loss(request.txn.attempt, keys[0])
     if parts.boundaries.pending_split is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
     at = request.at or parts.timestamps.choose_bound(Timestamp(0))
     if parts.timestamps.park_if_future(at, handle, request) or parts.throttle.park_if_paused(handle, request):
         return DEFERRED

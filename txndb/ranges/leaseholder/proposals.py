@@ -24,6 +24,9 @@ class Leadership(Protocol):
     def propose(self, command: Command) -> int:
         """Append to the log and return the entry's index. Raises a `TxndbError` if this replica is not the leader."""
 
+    def config_index(self) -> int:
+        """Return the log index of the last configuration, which may not have applied yet."""
+
     def lease_valid(self) -> bool:
         """Whether the leader lease holds, by a fresh reading of the clock (L2)."""
 

@@ -24,7 +24,7 @@ def on_resolve(parts: Parts, request: api.Resolve, handle: Handle) -> Reply:
     if not any(descriptor.contains(key) for key in request.keys):
         return api.Moved([descriptor])
     if parts.boundaries.pending_split is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
     if attempt in parts.proposals.by_attempt:
         return parts.waits.for_attempt(attempt, handle, request)
     entry = parts.locks.entries.get(attempt)
@@ -102,7 +102,7 @@ def on_settle(parts: Parts, request: api.Settle, handle: Handle) -> Reply:
     A transaction is skipped unless it has exactly one prepare here and no other command in flight.
     """
     if parts.boundaries.pending_split is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
     descriptor = parts.state.descriptor
     highest_allowed = parts.timestamps.highest_allowed()
     accepted: dict[AttemptId, api.Settlement] = {}

@@ -138,6 +138,6 @@ def _wait_for_writer(
         if wait_us > 0:
             return parts.waits.for_time(wait_us, handle, request)
         if parts.boundaries.pending_split is not None:
-            return parts.waits.for_split(handle, request)
+            return parts.waits.for_descriptor(handle, request)
         resolution.resolve_part(parts, entry, key)
     return parts.waits.for_attempt(entry.attempt, handle, request)

@@ -39,7 +39,7 @@ def on_split_at(parts: Parts, request: api.SplitAt, handle: Handle) -> Reply:
     if request.key < META_END:
         return api.Refused(SqlState.FEATURE_NOT_SUPPORTED, "the index of ranges must stay in one range")
     if parts.boundaries.pending_split is not None:
-        return parts.waits.for_split(handle, request)
+        return parts.waits.for_descriptor(handle, request)
     for attempt, prepared in parts.state.prepares.items():
         if len(prepared.parts) > PARTS_DIVIDED_MAX:
             return parts.waits.for_attempt(AttemptId(attempt), handle, request)

@@ -8,7 +8,7 @@ Invariants:
 
 1. A request waits in only one place.
 2. Every wait ends. A wait for another transaction or for the lease times out after `PARKED_US`, and the gateway retries
-   until its own deadline. A wait for a split ends with the term at the latest. A timed delay ends when it has
+   until its own deadline. A wait for a new descriptor ends with the term at the latest. A timed delay ends when it has
    passed.
 
 This module neither answers nor dispatches requests. It returns them to the leaseholder, which does.
@@ -35,7 +35,7 @@ TimedWait = tuple[int, Parked]
 
 
 class Waits:
-    """Holds the requests that wait for the lease, another transaction, a split or the clock, during one Raft term."""
+    """Holds the requests that wait for the lease, another transaction, a descriptor or the clock, in one Raft term."""
 
     def __init__(self, time: TimeSource, out: Outbox) -> None:
         self._time = time
@@ -44,7 +44,7 @@ class Waits:
         """The requests that wait for the lease. Callers may read this and the other public fields, but not
         change them.
         """
-        self._for_split: list[Parked] = []
+        self._for_descriptor: list[Parked] = []
         self.by_attempt: dict[bytes, list[TimedWait]] = {}
         """For each attempt, the requests that wait for its end."""
         self._delayed: list[tuple[int, int, Parked]] = []
@@ -70,9 +70,9 @@ class Waits:
         self.by_attempt.setdefault(attempt, []).append((self._due_us(), (handle, request)))
         return DEFERRED
 
-    def for_split(self, handle: Handle, request: api.Request) -> Deferred:
-        """Park a request until the proposed split has applied, or failed."""
-        self._for_split.append((handle, request))
+    def for_descriptor(self, handle: Handle, request: api.Request) -> Deferred:
+        """Park a request until the proposed split or configuration has applied, or failed."""
+        self._for_descriptor.append((handle, request))
         return DEFERRED
 
     def for_time(self, delay_us: int, handle: Handle, request: api.Request) -> Deferred:
@@ -99,7 +99,7 @@ class Waits:
         """Describe what each request waits for."""
         return {
             **{parked[0]: "lease wait" for _, parked in self.awaiting_lease},
-            **{parked[0]: "split wait" for parked in self._for_split},
+            **{parked[0]: "split wait" for parked in self._for_descriptor},
             **{parked[0]: "writer wait" for waiting in self.by_attempt.values() for _, parked in waiting},
             **{parked[0]: "clock wait" for _, _, parked in self._delayed},
         }
@@ -117,10 +117,10 @@ class Waits:
         waiting = self.by_attempt.pop(attempt, None)
         return [parked for _, parked in waiting] if waiting else []
 
-    def take_for_split(self) -> list[Parked]:
-        """Remove and return the requests that wait for the split."""
-        waiting = self._for_split
-        self._for_split = []
+    def take_for_descriptor(self) -> list[Parked]:
+        """Remove and return the requests that wait for a new descriptor."""
+        waiting = self._for_descriptor
+        self._for_descriptor = []
         return waiting
 
     def take_due(self) -> list[Parked]:
@@ -163,7 +163,7 @@ class Waits:
 
     def handles(self) -> list[Handle]:
         """Return the reply handles of all waiting requests."""
-        requests = self._for_split + [parked for _, _, parked in self._delayed]
+        requests = self._for_descriptor + [parked for _, _, parked in self._delayed]
         for waiting in (self.awaiting_lease, *self.by_attempt.values()):
             requests += [parked for _, parked in waiting]
         return [handle for handle, _ in requests]
@@ -171,7 +171,7 @@ class Waits:
     def clear(self) -> None:
         """Drop all requests, because the term is over."""
         self.awaiting_lease = []
-        self._for_split = []
+        self._for_descriptor = []
         self._delayed = []
         self.by_attempt = {}
 
