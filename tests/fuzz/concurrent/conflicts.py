@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Final
 
@@ -52,6 +53,8 @@ def cause_of_conflict(
         return None if failed.reply.sqlstate == DEADLOCK else "a serializable transaction was aborted"
     if any(map(is_migration, [transaction, *others])):
         return "a conflict with a migration aborted a transaction"
+    if _meets_writer_of_reference_table(script, transaction, others):
+        return "a write to a reference table aborted a transaction"
     if failed.reply.sqlstate != DEADLOCK:
         return None
     if _deadlocks_in_postgres(oracle, script, history, failed):
@@ -64,6 +67,22 @@ def cause_of_conflict(
         if event.start_us < failed.end_us < event.end_us + REPLY_DELAY_US and event.step.sql != "COMMIT"
     ]
     return UNCONFIRMED_DEADLOCK if waiting and failed.step.sql != "COMMIT" else None
+
+
+def _meets_writer_of_reference_table(
+    script: Script, transaction: list[Event], others: list[list[Event]]
+) -> bool:
+    """Return whether one side writes a reference table that the other names, so that it commits as DDL (rule N9)."""
+
+    def has(events: list[Event], pattern: str) -> bool:
+        return any(re.search(pattern, event.step.sql) for event in events)
+
+    return any(
+        has(writer, rf"(UPDATE|INTO|DELETE FROM) {table}\b") and has(user, rf"\b{table}\b")
+        for table in re.findall(r"(\w+) SET TABLESPACE txndb_reference", " ".join(script.splits))
+        for other in others
+        for writer, user in ((other, transaction), (transaction, other))
+    )
 
 
 def _only_reads(sql: str) -> bool:

@@ -31,10 +31,11 @@ STATEMENTS = (
 )
 
 
-async def _entries(db: Database, start: bytes, end: bytes) -> dict[bytes, bytes]:
+async def _entries(db: Database, *spans: tuple[bytes, bytes]) -> dict[bytes, bytes]:
     found: dict[bytes, bytes] = {}
-    async for batch in db.kv.snapshot().scan(start, end):
-        found.update(batch)
+    for span in spans:
+        async for batch in db.kv.snapshot().scan(*span):
+            found.update(batch)
     return found
 
 
@@ -43,7 +44,7 @@ async def _check_indexes(db: Database) -> int:
     catalog = await db.catalog()
     table = catalog.tables(100)[0]
     codec = TableCodec(table)
-    primary = await _entries(db, *codec.primary.spans[0])
+    primary = await _entries(db, *codec.primary.spans)
     stored = [codec.decode(v) for v in primary.values()]
     assert list(primary) == [codec.key_of(r) for r in stored]
     if codec.index_values:
@@ -52,10 +53,10 @@ async def _check_indexes(db: Database) -> int:
         await txn.rollback()
     for values in codec.index_values:
         wanted = dict(pair for row in stored for pair in values.keys(row).items())
-        assert await _entries(db, *values.spans[0]) == wanted
+        assert await _entries(db, *values.spans) == wanted
     for index in codec.secondary:
         wanted = dict(codec.entry(index, r) for r in stored if index.holds(r))
-        assert await _entries(db, *index.spans[0]) == wanted
+        assert await _entries(db, *index.spans) == wanted
     return len(stored)
 
 
@@ -187,10 +188,10 @@ def test_index_entries_of_a_failed_backfill_are_garbage_collected() -> None:
         failed = (await outcome(session, "CREATE UNIQUE INDEX t_b ON t (b)")).error
         table = (await db.catalog()).tables(100)[0]
         span = (table_prefix(table.id), prefix_end(table_prefix(table.id)))
-        before = len(await _entries(db, *span))
+        before = len(await _entries(db, span))
         await collect_garbage(db.kv)
         (retired,) = await read_retired(db.kv, db.kv.snapshot().fix() + 1)
-        return failed, before, before - len(await _entries(db, retired.start, retired.end))
+        return failed, before, before - len(await _entries(db, (retired.start, retired.end)))
 
     failed, before, after = run_async(run())
     assert failed == "23505"
@@ -208,7 +209,7 @@ def test_rows_of_dropped_and_truncated_tables_are_garbage_collected() -> None:
         table = (await db.catalog()).tables(100)[0]
         await session.execute("DROP TABLE t")
         await session.execute("VACUUM")
-        return len(await _entries(db, table_prefix(table.id), prefix_end(table_prefix(table.id))))
+        return len(await _entries(db, (table_prefix(table.id), prefix_end(table_prefix(table.id)))))
 
     assert run_async(run()) == 0
 
@@ -314,11 +315,11 @@ def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_fu
         await session.execute(function.format("x"))
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 600) g")
         primary = TableCodec((await db.catalog()).tables(100)[0]).primary
-        rows = await _entries(db, *primary.spans[0])
+        rows = await _entries(db, *primary.spans)
         await session.execute("CREATE UNIQUE INDEX ON t (f(b)) WHERE f(a) > 5")
         await session.execute("REINDEX TABLE t")
         assert (await db.catalog()).tables(100)[0].primary.id == primary.id
-        assert await _entries(db, *primary.spans[0]) == rows
+        assert await _entries(db, *primary.spans) == rows
         await session.execute(function.format("x + 10000"))
         await session.execute("UPDATE t SET b = -b WHERE a % 3 = 0")
         await session.execute("DELETE FROM t WHERE a % 3 = 1")
