@@ -169,3 +169,28 @@ def test_C1_commits_survive_a_change_of_replicas_that_removes_the_leader():
         for client in clients:
             world.finish(client)
     assert world.at(1, "SELECT count(*) FROM t") == [(next(keys),)]
+
+
+@pytest.mark.parametrize("target", [2, 3])
+@pytest.mark.parametrize("change", ["SPLIT AT VALUES (110)", "UNSPLIT AT VALUES (50)"])
+def test_L4_transfer_while_the_descriptor_changes_loses_no_lock(change, target):
+    world = _world(network=NetworkOptions(latency_mean_us=5_000))
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (50)")
+    world.wait(1)
+    holder, admin = world.connect(1), world.connect(1)
+    world.execute(holder, "BEGIN", "UPDATE t SET v = 1 WHERE k = 90")
+    number, replica = max(_leaders(world), key=lambda leader: leader[1].state.descriptor.start)
+    last_index = replica.raft.last_index
+
+    async def commit_behind_change():
+        changing = asyncio.ensure_future(admin.execute(f"ALTER TABLE t {change}"))
+        while replica.raft.last_index == last_index:  # noqa: ASYNC110 - the time is virtual
+            await asyncio.sleep(0.0001)
+        committing = asyncio.ensure_future(holder.execute("COMMIT"))
+        await asyncio.sleep(0.0001)
+        request = api.TransferLease(replica.state.descriptor.start, target)
+        world.node(number).store.handle(replica.range_id, request, None)
+        await asyncio.gather(changing, committing)
+
+    world.run(commit_behind_change())
+    assert world.at(1, "SELECT sum(v) FROM t") == [(1,)]

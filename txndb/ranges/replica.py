@@ -547,8 +547,8 @@ class Replica:
         target = state.descriptor.replica_on(request.target)
         if target is None or target == self.replica_id or target not in self.raft.config.voters:
             return api.Ok()
-        if self.handover is not None and self.handover.is_arriving:
-            return api.Ok()  # The locks that are on their way would be lost. The sender asks again.
+        if (self.handover is not None and self.handover.is_arriving) or not leaseholder.may_hand_over():
+            return api.Ok()  # Locks would be lost. The sender asks again.
         self.raft.transfer(target, self._clock.source.monotonic_us(), self._handover_payload)
         self.out.append(RAFT_READY)
         return api.Ok()

@@ -411,6 +411,10 @@ class Leaseholder:
             and self.state.freeze is None
         )
 
+    def may_hand_over(self) -> bool:
+        """Whether the next leader could use all locks as they are now, whatever the proposed commands do (L4)."""
+        return self._proposals.all_keep(self.state.descriptor.generation)
+
     def is_at_rest(self) -> bool:
         """Whether nothing is locked, proposed or waited for."""
         return (

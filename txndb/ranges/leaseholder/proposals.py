@@ -5,17 +5,19 @@ Every command that a request waits for goes through `Proposals.propose`, and bec
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, ReplicaId
 from txndb.ranges import api
-from txndb.ranges.command import Command
+from txndb.ranges.command import Command, MergeCommand, SetMergeableCommand, SplitCommand
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import Handle, Outbox, SendResponse
 from txndb.ranges.state import Effect, Verdict
+
+_CHANGE_DESCRIPTOR: Final = (SplitCommand, MergeCommand, SetMergeableCommand)
 
 
 class Leadership(Protocol):
@@ -97,6 +99,13 @@ class Proposals:
         if effect.term != self.term or effect.verdict is Verdict.OTHER_TERM:
             raise InternalError("a leader's proposed log entry was overwritten during its own term")
         return proposal
+
+    def all_keep(self, generation: int) -> bool:
+        """Return whether all commands were checked under this descriptor generation, and none of them ends it."""
+        return all(
+            proposal.command.generation == generation and not isinstance(proposal.command, _CHANGE_DESCRIPTOR)
+            for proposal in self.by_index.values()
+        )
 
     def handles(self) -> list[Handle]:
         """Return the reply handles of all requests that wait for a proposed command to apply."""
