@@ -33,12 +33,13 @@ class ManualTime(TimeSource):
         ([0] * 10 + [60_000], 0.0, False),
         ([0] * 10 + [900] * 3, 1.0, False),
         ([50] * 40 + [0] * 12, 0.02, False),
+        ([50] * 40 + [10] * 9, 0.02, True),
         (([50] * 5 + [10] * 9) * 2 + [50] * 5, 0.02, True),
         (([50] * 5 + [10] * 18) * 4 + [50] * 5, 0.02, False),
     ],
     ids=[
         *("idle", "busy", "overloaded", "starved", "suspended once", "a few long steps", "recovered"),
-        *("starved every other window", "starved now and then"),
+        *("starved with one better window", "starved every other window", "starved now and then"),
     ],
 )
 def test_which_delays_make_a_node_slow(delays_ms, core_share, is_slow):

@@ -13,7 +13,7 @@ STARVED_LATE_US: Final = 30_000
 STARVED_SHARE: Final = 0.1
 """A shorter delay is enough if the process used less than this share of a core, because load does not explain it."""
 SLOW_WINDOWS: Final = 4
-"""The node is slow once its loop has been late in this many windows.
+"""The node is slow once its loop has been late in this many windows, and until they are all taken back.
 
 Those in which it was starved count twice. So neither one suspension nor a few long steps make it slow.
 """
@@ -40,6 +40,7 @@ class LoopWatch:
         self._window_ticks = 0
         self._processor_us = time.processor_us()
         self._late_windows = 0
+        self.is_slow = False
         self.lag_us = 0
         """The timer's mean delay in the last window."""
         self._running_since_us = 0
@@ -65,12 +66,9 @@ class LoopWatch:
             self._late_windows = max(0, min(self._late_windows, SLOW_WINDOWS) - 1)
         else:
             self._late_windows = 0
+        self.is_slow = self._late_windows >= (1 if self.is_slow else SLOW_WINDOWS)
         self._processor_us = processor_us
         self._window_us = self._window_ticks = 0
-
-    @property
-    def is_slow(self) -> bool:
-        return self._late_windows >= SLOW_WINDOWS
 
     def running_since_us(self) -> int:
         """Return since when the loop has kept up. A peer's silence before then may have been this node's own fault."""
