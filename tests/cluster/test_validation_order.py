@@ -7,6 +7,7 @@ import pytest
 from tests.support.cluster.clocks import pinned_world
 from txndb.errors import TxndbError
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
+from txndb.txn.commit.participants import Participants
 
 
 @pytest.mark.parametrize("clause", ["FOR UPDATE", "FOR SHARE"])
@@ -33,3 +34,21 @@ def test_m4_next_holder_of_a_lock_sees_the_commit_of_a_holder_that_it_wounded(cl
     except TxndbError as error:
         assert error.sqlstate == "40001"
     assert world.finish(reading) == world.at(1, "SELECT v FROM u WHERE k = 1") == [(int(commits),)]
+
+
+def test_m4_commit_survives_a_small_step_of_the_clock_before_its_validation(monkeypatch):
+    world = pinned_world(50_000, error_us=10_000)
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (10)")
+    session = world.connect(2)
+    world.execute(session, "BEGIN", "SELECT FROM t WHERE k = 1", "UPDATE t SET v = 1 WHERE k = 11")
+    prepare = Participants.prepare
+
+    async def prepare_and_step(participants, candidate_ts):
+        bound = await prepare(participants, candidate_ts)
+        world.hosts[1].clock.jump(3_000)
+        world.node(2).clock.now()  # The node notices a step when it reads its clock.
+        return bound
+
+    monkeypatch.setattr(Participants, "prepare", prepare_and_step)
+    world.execute(session, "COMMIT")
+    assert world.at(1, "SELECT sum(v) FROM t") == [(1,)]

@@ -38,6 +38,7 @@ from txndb.txn.commit.presplit import split_ranges_for
 from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
 from txndb.txn.commit.write_set import WriteSet
 from txndb.txn.dispatch import RangeMoved
+from txndb.txn.footprint import LockedSpan
 from txndb.txn.gateway import Gateway, must_be_bounded, new_attempt_id
 from txndb.txn.locks import held_locks
 from txndb.txn.locks.locking import Locker, StoredValues
@@ -46,6 +47,9 @@ from txndb.txn.state import CommitProtocol, Phase
 
 RENEWED_AFTER_US = OUTCOME_TTL_US // 10
 """A transaction that is older than this, or than half the TTL of outcomes, commits under a new attempt id."""
+CLOCK_CHECKS = 50
+CLOCK_CHECK_S = 0.02
+"""A prepared commit waits this often and this long for other nodes to confirm a clock that has stepped (rule T8)."""
 
 _without_token = itemgetter(0, 1)
 
@@ -97,7 +101,7 @@ async def _commit_read_only(locker: Locker) -> None:
         # There is no commit wait, but this node's later timestamps must still be higher (D4).
         gateway.clock.observe(read_ts)
         attempt.state.enter(Phase.VALIDATING, CommitProtocol.READ_ONLY)
-        await _validate_reads(gateway, attempt, read_ts)
+        await _validate_reads(gateway, attempt, await held_locks.list_reads(attempt), read_ts)
     except (TxndbError, asyncio.CancelledError):
         _end_unprepared(gateway, attempt, Phase.ABORTED)
         raise
@@ -127,8 +131,10 @@ def _candidate_timestamp(gateway: Gateway, attempt: Attempt) -> Timestamp:
     return max(clock.latest(), clock.now(), Timestamp(bounds.newest_seen + 1), bounds.not_before)
 
 
-async def _validate_reads(gateway: Gateway, attempt: Attempt, commit_ts: Timestamp) -> None:
-    await held_locks.validate_reads(gateway.sender, attempt, commit_ts)
+async def _validate_reads(
+    gateway: Gateway, attempt: Attempt, read_spans: list[LockedSpan], commit_ts: Timestamp
+) -> None:
+    await held_locks.validate_reads(gateway.sender, attempt, read_spans, commit_ts)
     await optimistic_scan.validate(gateway.sender, attempt, commit_ts)
 
 
@@ -375,18 +381,25 @@ class Committer:
         commit_ts = max(await self._participants.prepare(candidate_ts), attempt.bounds.not_before)
 
         self._state.enter(Phase.VALIDATING)
-        # A lock can be lost right after its validation, and its next holder must see this commit (rule M4).
-        if attempt.footprint.spans and not await self._wait_until_past(commit_ts):
-            raise UnavailableError(
-                "this node's clock is unreliable or far behind, so the transaction was not committed",
-                hint="Use another node until its clock is synchronized.",
-            )
-        await _validate_reads(self._gateway, attempt, commit_ts)
+        if read_spans := await held_locks.list_reads(attempt):
+            await self._wait_before_validation(commit_ts)
+        await _validate_reads(self._gateway, attempt, read_spans, commit_ts)
         attempt.check_catalog_lease(commit_ts)
         attempt.check_not_wounded()
 
         self._state.enter(Phase.DECIDING)
         return await self._anchor.decide(self._participants.decision(commit_ts))
+
+    async def _wait_before_validation(self, commit_ts: Timestamp) -> None:
+        """Wait until `commit_ts` has passed, so that whoever takes a lock after its validation sees the commit (M4)."""
+        for _ in range(CLOCK_CHECKS):
+            if await self._wait_until_past(commit_ts):
+                return
+            await asyncio.sleep(CLOCK_CHECK_S)
+        raise UnavailableError(
+            "this node's clock is unreliable or far behind, so the transaction was not committed",
+            hint="Use another node until its clock is synchronized.",
+        )
 
     # --- ending
 

@@ -30,11 +30,8 @@ async def confirm(sender: Sender, attempt: Attempt) -> None:
     await split_and_send(sender, list(attempt.footprint.spans), split_locks, send, deadline_us=deadline_us)
 
 
-async def validate_reads(sender: Sender, attempt: Attempt, commit_ts: Timestamp) -> None:
-    """Check at commit that the transaction still holds the locks on the keys that it only read (rule M4).
-
-    Each range also promises that no other transaction will commit a write to those keys at or below `commit_ts`.
-    """
+async def list_reads(attempt: Attempt) -> list[LockedSpan]:
+    """Return the locks on the spans and keys that the transaction has only read."""
     locked_spans = attempt.footprint.spans
     read_spans: list[LockedSpan] = []
     for first in range(0, len(locked_spans), CHECKED_LOCKS_MAX):
@@ -45,6 +42,16 @@ async def validate_reads(sender: Sender, attempt: Attempt, commit_ts: Timestamp)
         read_spans += [
             (start, end, token) for start, end, token in page if end is not None or start not in writes
         ]
+    return read_spans
+
+
+async def validate_reads(
+    sender: Sender, attempt: Attempt, read_spans: list[LockedSpan], commit_ts: Timestamp
+) -> None:
+    """Check at commit that the transaction still holds the locks that `list_reads` has returned (rule M4).
+
+    Each range also promises that no other transaction will commit a write to those keys at or below `commit_ts`.
+    """
 
     async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
         await _validate_in_range(sender, attempt, spans, commit_ts, sender.deadline_us())

@@ -81,7 +81,8 @@ async def _validate_and_release(gateway: Gateway, attempt: Attempt) -> None:
 
 async def validate(gateway: Gateway, attempt: Attempt) -> None:
     """Ensure that everything the attempt has read is still true at its snapshot's timestamp (rule M4)."""
-    await held_locks.validate_reads(gateway.sender, attempt, attempt.yielding.read_ts)
+    read_spans = await held_locks.list_reads(attempt)
+    await held_locks.validate_reads(gateway.sender, attempt, read_spans, attempt.yielding.read_ts)
 
 
 async def wait_until_valid(attempt: Attempt) -> None:
