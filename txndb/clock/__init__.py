@@ -47,6 +47,7 @@ class Clock:
         """
         self._last = Timestamp(0)
         self._latest_us = 0
+        self._checked_error_us = 0
 
     def now(self) -> Timestamp:
         """The next HLC value: above every value returned or observed before."""
@@ -100,11 +101,16 @@ class Clock:
         members. If not, the node must stop serving (rules T1 and T8). While the bound is being changed the smaller one
         applies, because a larger error could put `latest()` in the past.
         """
+        error_us = self.source.error_us()
+        if error_us != self._checked_error_us:
+            # A step may have come with the new error, which then does not hold for the time before it (rule T8).
+            self._checked_error_us = error_us
+            self.time.unconfirmed_us()
         return (
             self.placed
             and self.time.is_confirmed
             and not self.contradicted
-            and self.source.error_us() <= self.latest_bound_us
+            and error_us <= self.latest_bound_us
         )
 
     def wait_us_until_past(self, timestamp: Timestamp) -> int:

@@ -272,3 +272,19 @@ def test_t9_multi_node_cluster_suggests_the_time_offset_command_after_all_clocks
     problem = world.node(2).clock_keeper.problem()
     assert "5 hours ahead of the clock" in problem
     assert "txndb node time-offset" in problem
+
+
+def test_t8_clock_that_is_stepped_back_into_its_bound_is_not_trusted_before_it_is_confirmed():
+    world = pinned_world(50_000, error_us=1_000)
+    clock = world.node(2).clock
+    world.hosts[1].clock.pin(-30_000, 60_000)
+    world.wait(1)
+    assert clock.time.is_confirmed and not clock.within_bound()
+
+    async def is_trusted_after_step():
+        world.hosts[1].clock.pin(0, 1_000)
+        return clock.within_bound()
+
+    assert not world.run(is_trusted_after_step())
+    world.wait(1)
+    assert clock.within_bound()
