@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lagging import applied, fall_behind
-from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from tests.support.sim.network import Member, Net
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.statisticspeers import StatisticsPeers
@@ -145,10 +145,11 @@ def _sending_errors(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, node: in
 
 
 def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
-    """Wait until both nodes have the same applied index in range 1, and return whether their checksums match."""
+    """Wait until both nodes have the same applied index in the tables' range, and compare their checksums."""
     for _ in range(500):
         if applied(world, one) == applied(world, other):
-            return world.node(one).replica_checksums()[1] == world.node(other).replica_checksums()[1]
+            first, second = (world.node(number).replica_checksums()[TABLES_RANGE] for number in (one, other))
+            return first == second
         world.wait(0.01)
     raise AssertionError("the replicas did not reach the same applied index")
 
