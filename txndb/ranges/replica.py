@@ -205,7 +205,9 @@ class Replica:
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8), or 0 for no limit."""
         self.lease_time = ProcessorTime(clock.source)
-        """The work that moves with the lease: requests, and the followers' answers."""
+        """The leaseholder's work on requests."""
+        self.replication_time = ProcessorTime(clock.source)
+        """The leader's work on its followers' messages."""
         self.replica_time = ProcessorTime(clock.source)
         """The work that every replica has: receiving and applying entries."""
         raft.handover_payload = self._handover_payload
@@ -269,6 +271,20 @@ class Replica:
             self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)
         self.out.append(RAFT_READY)
         return index
+
+    @property
+    def lease_us(self) -> int:
+        """The processor time per second that would move with the lease (rule N10)."""
+        return self.lease_time.rate_us + self.replication_time.rate_us
+
+    @property
+    def follower_us(self) -> int:
+        """The leader's estimate of a follower's processor time per second.
+
+        A follower applies the same entries, and handles one message for each that it sends to the leader.
+        """
+        follower_count = max(1, len(self.raft.config.members) - 1)
+        return self.replica_time.rate_us + self.replication_time.rate_us // follower_count
 
     def config_index(self) -> int:
         return self.raft.config_index
@@ -343,7 +359,7 @@ class Replica:
         """Pass a message from another replica to Raft. If it transfers the lease, keep the locks that come with it."""
         if isinstance(message, TimeoutNow) and message.payload and message.term >= self.raft.term:
             self._receive_handover(message)
-        work = self.replica_time if self.leaseholder is None else self.lease_time
+        work = self.replica_time if self.leaseholder is None else self.replication_time
         work.measure(self.raft.step, message, self._clock.source.monotonic_us())
         self.out.append(RAFT_READY)
         if self.leaseholder is not None and not self._stop_if_deposed(self.leaseholder):
@@ -445,6 +461,7 @@ class Replica:
             self._stop(leaseholder)
         if leads and self.leaseholder is None and self.state is not None:
             self.lease_time = ProcessorTime(self._clock.source)
+            self.replication_time = ProcessorTime(self._clock.source)
             self.leaseholder = Leaseholder(
                 leadership=self,
                 pacer=self._room.pacer,
@@ -509,6 +526,7 @@ class Replica:
         right = effect.right
         assert right is not None
         self.lease_time.restart()
+        self.replication_time.restart()
         self.replica_time.restart()
         handover = None
         if leaseholder is not None and leaseholder.serving:

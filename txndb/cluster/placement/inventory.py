@@ -81,7 +81,7 @@ def report_replica(replica: Replica) -> ReplicaReport:
     if replica.leaseholder is not None:
         report.leads = True
         report.load = replica.leaseholder.meter.load
-        report.lease_us = replica.lease_time.rate_us
+        report.lease_us = replica.lease_us
         report.is_indivisible = replica.leaseholder.meter.is_indivisible
     return report
 

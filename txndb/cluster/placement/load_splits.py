@@ -68,7 +68,7 @@ class LoadSplitter:
             descriptor = holder.state.descriptor
             load = holder.meter.read(now_us)
             holder.meter.is_indivisible &= _whole_us(replica) > SATURATING_US // 2
-            if load and (not is_cold(node, load) or replica.lease_time.rate_us > PIECE_US_MIN // 2):
+            if load and (not is_cold(node, load) or replica.lease_us > PIECE_US_MIN // 2):
                 holder.meter.warm_us = now_us
             position = bisect_right(boundaries, descriptor.start)
             boundary = (
@@ -87,7 +87,7 @@ class LoadSplitter:
         if not load_max or not node.live_peers or replica.leaseholder is None:
             return 1  # A single node has no peer to take a piece.
         meter = replica.leaseholder.meter
-        lease_us = replica.lease_time.rate_us
+        lease_us = replica.lease_us
         count = 2 if meter.load > load_max else 1
         # The work of one gateway's clients is bound to that node, and more ranges would add to it.
         has_one_gateway = meter.demand.main_gateway is not None
@@ -129,4 +129,4 @@ class LoadSplitter:
 
 
 def _whole_us(replica: Replica) -> int:
-    return replica.lease_time.rate_us + replica.replica_time.rate_us
+    return replica.lease_us + replica.replica_time.rate_us

@@ -212,7 +212,7 @@ class ReplicateQueue:
             1, needed_moves
         )  # A new group begins on three nodes, and must spread soon.
         if change.reason is Reason.LOAD:
-            needed_moves = (removed.replica_us - added.replica_us) // max(1, 2 * replica.replica_time.rate_us)
+            needed_moves = (removed.replica_us - added.replica_us) // max(1, 2 * replica.follower_us)
         takes_turns = change.reason is Reason.LOAD or group_id
         if takes_turns and not is_turn_of(node.node, node.env.time.wall_us(), len(views), needed_moves):
             return NEVER_US

@@ -172,9 +172,10 @@ class StorePool:
                 leases[group_of(replica)] += 1
                 load += meter.load
                 replica.lease_time.end_period(now_us)
-                lease_us += replica.lease_time.rate_us
+                replica.replication_time.end_period(now_us)
+                lease_us += replica.lease_us
                 if meter.demand.main_gateway == node.node:
-                    local_lease_us += replica.lease_time.rate_us
+                    local_lease_us += replica.lease_us
         if (replicas.total(), leases.total()) != (self._counted.replicas, self._counted.leases):
             self._moved_us = now_us
         self._counted = Report(0, False, receiving, replicas.total(), leases.total(), load, [])
@@ -345,9 +346,7 @@ def load_of(replica: Replica, levels: tuple[Level, Level], now_us: int) -> Range
         and now_us - meter.since_us < FOLLOWING_US
     ):
         gateway = None
-    load = RangeLoad(
-        replica.lease_time.rate_us, replica.replica_time.rate_us, gateway, group_of(replica), *levels
-    )
+    load = RangeLoad(replica.lease_us, replica.follower_us, gateway, group_of(replica), *levels)
     return load._replace(lease_us=0, replica_us=0) if load.is_idle else load
 
 
