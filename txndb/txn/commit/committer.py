@@ -391,7 +391,11 @@ class Committer:
         return await self._anchor.decide(self._participants.decision(commit_ts))
 
     async def _wait_before_validation(self, commit_ts: Timestamp) -> None:
-        """Wait until `commit_ts` has passed, so that whoever takes a lock after its validation sees the commit (M4)."""
+        """Wait until `commit_ts` has passed, or raise `UnavailableError` if the clock stays unreliable.
+
+        A transaction can lose a read lock right after validating it. The next holder's snapshots must then be above
+        `commit_ts`, or they would miss this commit (rule M4).
+        """
         for _ in range(CLOCK_CHECKS):
             if await self._wait_until_past(commit_ts):
                 return
