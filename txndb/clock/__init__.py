@@ -81,6 +81,11 @@ class Clock:
         self._latest_us = latest_us = max(latest_us, self._latest_us, time.floor_us + bound_us)
         return Timestamp(latest_us << LOGICAL_BITS | LOGICAL_MASK)
 
+    def snapshot_ts(self) -> Timestamp:
+        """Return a timestamp that is at least `latest()`, and above every value returned or observed (rule T6)."""
+        latest = self.latest()
+        return latest if latest > self._last else max(latest, self.now())
+
     def earliest(self) -> Timestamp:
         """The lowest value true time may have now."""
         return Timestamp(max(0, self.time.now_us() - self.own_error_us()) << LOGICAL_BITS)

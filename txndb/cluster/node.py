@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextvars import copy_context
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
 
@@ -90,6 +90,7 @@ from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
@@ -108,6 +109,9 @@ from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 _FATAL_ERRORS = (InternalError, StoreError, CorruptionError)
 """Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
@@ -490,6 +494,24 @@ class Node:
     ) -> api.Response | None:
         """Send a key-value request to a range's replica on this node."""
         return self.store.handle(range_id, request, waiter, None if IS_ROUTED.get() else self.node)
+
+    def serve_at_once(
+        self,
+        range_id: RangeId,
+        serve: Callable[[Parts, list[bytes], *Arguments], T | None],
+        keys: list[bytes],
+        *arguments: *Arguments,
+    ) -> T | None:
+        """Read or lock keys in a range's replica on this node without a request, unless requests are being traced."""
+        store = self.store
+        slot = store.slots.get(range_id)
+        if slot is None or store.recorder is not None:
+            return None
+        replica = slot.replica
+        answer = replica.serve_at_once(None if IS_ROUTED.get() else self.node, serve, keys, *arguments)
+        if replica.out:
+            store.process_outputs(replica)
+        return answer
 
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int

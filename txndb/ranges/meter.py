@@ -92,7 +92,16 @@ class Meter:
         if keys := _keys_of(request):
             if self._divides_batches and _is_batch(request):
                 keys = [keys[len(self.samples) % len(keys)]]
-            self.samples.append(Sample(min(keys), max(keys), isinstance(request, api.OnePhase | api.Prepare)))
+            self._add(Sample(min(keys), max(keys), isinstance(request, api.OnePhase | api.Prepare)))
+
+    def sample_keys(self, keys: list[bytes]) -> None:
+        """Like `sample`, for keys that were read or locked without a request."""
+        if keys and not self.requests % self._every:
+            self._add(Sample(min(keys), max(keys), is_commit=False))
+
+    def _add(self, sample: Sample) -> None:
+        assert self.samples is not None
+        self.samples.append(sample)
         if len(self.samples) >= SAMPLES_MAX:
             # The step is odd, or only one kind of alternating reads and commits would be seen.
             self.samples = self.samples[::3]

@@ -45,6 +45,11 @@ class ReplicaReader:
         gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
         return gathered and (gathered[0], Timestamp(gathered[1]))
 
+    def gather_newest(self, keys: list[bytes]) -> tuple[list[bytes | None], int] | None:
+        """Like `gather` for the newest versions. If a key is absent, the timestamp is only an upper bound."""
+        state = self.state
+        return mvcc.get_newest(state.engine, keys, ANSWER_BYTES_MAX, state.max_applied_ts)
+
     def matches(self, value: bytes | None, program: bytes) -> bool:
         """Return whether a row exists and passes a filter. If the filter fails, its gateway will report the error."""
         if value is None or not program:

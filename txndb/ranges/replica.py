@@ -15,6 +15,7 @@ It does not persist, send or wait. Driven by `txndb.cluster.replicas.store`.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from typing import TypeVar, TypeVarTuple
 
 from txndb.clock import Clock
 from txndb.encoding.keys import CATALOG, CATALOG_VERSION, CLUSTER, DEFINITIONS, META, SEQUENCES, STATISTICS
@@ -39,6 +40,7 @@ from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.handover import HANDOVER_LOCKS_MAX, decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.outputs import (
     Collected,
     ComputeChecksum,
@@ -58,6 +60,9 @@ from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
 from txndb.resources.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
@@ -335,6 +340,28 @@ class Replica:
         if meter.samples is not None:
             meter.sample(request)
         return self.lease_time.measure(leaseholder.handle, request, handle)
+
+    def serve_at_once(
+        self,
+        gateway: NodeId | None,
+        serve: Callable[[Parts, list[bytes], *Arguments], T | None],
+        keys: list[bytes],
+        *arguments: *Arguments,
+    ) -> T | None:
+        """Call a function of `leaseholder.at_once`, and count it as a request of `gateway` unless it returns None."""
+        leaseholder = self.leaseholder
+        if leaseholder is None or self.is_withheld or (parts := leaseholder.parts_if_serving()) is None:
+            return None
+        answer = self.lease_time.measure(serve, parts, keys, *arguments)
+        if answer is not None:
+            self.idle_ticks = 0
+            meter = leaseholder.meter
+            meter.requests += 1
+            if gateway is not None:
+                meter.demand.requests[gateway] += 1
+            if meter.samples is not None:
+                meter.sample_keys(keys)
+        return answer
 
     def count_for_gateway(self, request: api.Request, gateway: NodeId) -> None:
         """Count a request towards the choice of the range's main gateway."""

@@ -7,9 +7,9 @@ rows, are stored unchanged, which avoids copying them.
 
 `get` and `scan` return each key's newest version at or below the read timestamp, and omit the key if that version is
 a tombstone. They also return the highest timestamp among those versions, including tombstones and rows that the
-predicate rejected. A transaction needs it to commit above every version that it saw (rule T5). For point reads it is
-exact. A scan does not visit deleted keys, so its `max_version_ts` is an upper bound, which includes the store's newest
-deletion. `newest_version_ts` gives the exact value for a span.
+predicate rejected. A transaction needs it to commit above every version that it saw (rule T5). For `get` and
+`get_all` it is exact. A scan and `get_newest` do not visit deleted keys, so they return an upper bound, which includes
+the store's newest deletion. `newest_version_ts` gives the exact value for a span.
 
 Garbage collection removes only versions that no read at or above the GC threshold can see. It removes a tombstone
 only together with all older versions of the key. The image of a transient row (rule X11) expires like a tombstone.
@@ -53,6 +53,9 @@ LOOK_EVERY: Final = 16
 A check costs a fifth of reading one key, so it is not made every time. It cannot be rare either, because filtering
 a single row may take a millisecond.
 """
+
+FEW_KEYS: Final = 256
+"""More keys than this are read with one cursor, which passes over many absent keys with a single seek."""
 
 TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
@@ -195,6 +198,35 @@ def get_all(
             if (bytes_max := bytes_max - len(value)) < 0:
                 return None
     return values, timestamp_of(newest)
+
+
+def get_newest(
+    engine: VersionedEngine, keys: Sequence[bytes], bytes_max: int, written_ts: int
+) -> tuple[list[bytes | None], int] | None:
+    """Like `get_all` for the newest versions, but the timestamp of an absent key is only an upper bound.
+
+    That saves a seek in the history for its tombstone. No version of the keys may lie above `written_ts`.
+    """
+    if len(keys) > FEW_KEYS or not engine.is_migrated:
+        return get_all(engine, keys, TIMESTAMP_MAX, bytes_max)
+    values: list[bytes | None] = []
+    newest_ts = 0
+    for key in keys:
+        entry = engine.physical.get(LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01")
+        if entry is None:
+            value = None
+            version_ts = min(engine.deletions.newest_ts, written_ts)
+        elif entry == IN_HISTORY:
+            value, version_ts = get(engine, key)
+        else:
+            value = entry[8:] if entry[8] else entry[9:]
+            version_ts = timestamp_of(entry)
+        if value and (bytes_max := bytes_max - len(value)) < 0:
+            return None
+        if version_ts > newest_ts:
+            newest_ts = version_ts
+        values.append(value)
+    return values, newest_ts
 
 
 def _look_up(history: Cursor, live_key: bytes, stamp: bytes) -> bytes:

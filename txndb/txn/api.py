@@ -19,6 +19,7 @@ from txndb.clock import Clock
 from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import Timestamp
 from txndb.ranges.api import Values, WaitPolicy, YieldPolicy
+from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US, NodeLimits
@@ -155,6 +156,9 @@ class Snapshot(ReadView, Protocol):
     def fix(self) -> Timestamp:
         """Return the snapshot's timestamp, choosing it now if no read has done so yet."""
 
+    def get_at_once(self, keys: list[bytes]) -> list[bytes | None] | None:
+        """Like `get`, but return None unless this node has the lease of all the keys and can answer without waiting."""
+
     @property
     def timestamp(self) -> Timestamp | None:
         """The snapshot's timestamp; None until the first read fixed it."""
@@ -262,6 +266,19 @@ class Txn(ReadView, Protocol):
     @property
     def newest(self) -> Timestamp:
         """The timestamp of the newest version that was read or overwritten. The commit will be above it (rule T5)."""
+
+    def get_at_once(
+        self,
+        keys: list[bytes],
+        lock: Lock = Lock.SHARED,
+        parents: Sequence[bytes] = (),
+        only_if: RowTest | None = None,
+    ) -> list[bytes | None] | None:
+        """Like `get` for distinct keys, which also locks the existence keys of `parents` as `prefetch` does.
+
+        Lock nothing and return None if that needs a request or a wait, or if a parent is not known to be stored. The
+        same holds if the first key would need a new lock, and its stored value fails `only_if`.
+        """
 
     def put(self, key: bytes, value: bytes) -> None:
         """Buffer a write. The key need not be locked yet, because `commit` takes any missing locks (rule K2)."""

@@ -67,6 +67,7 @@ class Transaction:
         self.memory = gateway.memory
         self._reader = LockingReader(self._locker, is_retry=self.is_retry)
         self.put = self.attempt.buffer.put
+        self.get_at_once = self._reader.get_at_once
         gateway.register(self.attempt)
 
     @property

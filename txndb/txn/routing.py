@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import Awaitable, Container, Sequence
-from typing import NoReturn, Protocol
+from collections.abc import Awaitable, Callable, Container, Sequence
+from typing import NoReturn, Protocol, TypeVar, TypeVarTuple
 
 import msgspec
 
@@ -38,8 +38,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.resources.limits import STATEMENT_TIMEOUT_US
 from txndb.txn.tracing import RANGES_READ
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 RETRY_MIN_US = 5_000
 RETRY_MAX_US = 200_000
@@ -160,6 +164,15 @@ class KvClient(Protocol):
     ) -> api.Response | None:
         """Send a request to this node's replica. Return the response, or None if it will arrive in `waiter`."""
 
+    def serve_at_once(
+        self,
+        range_id: RangeId,
+        serve: Callable[[Parts, list[bytes], *Arguments], T | None],
+        keys: list[bytes],
+        *arguments: *Arguments,
+    ) -> T | None:
+        """Call a function of `leaseholder.at_once` in this node's replica. Return None if that has no lease."""
+
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
     ) -> Awaitable[tuple[api.Response, bool]]:
@@ -246,6 +259,11 @@ class Sender:
         """The descriptor of a cached range that holds all of these keys, if there is one."""
         route = self.cache.find(min(keys))
         return route.descriptor if route is not None and max(keys) < route.descriptor.end else None
+
+    def local_range(self, key: bytes) -> RangeDescriptor | None:
+        """The descriptor of the cached range that holds `key`, if this node is believed to have its lease."""
+        route = self.cache.find(key)
+        return route.descriptor if route is not None and node_of(route.leader) == self.client.node else None
 
     def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
         """Group sorted keys by the cached range that holds them. Return an empty list if any key's range is

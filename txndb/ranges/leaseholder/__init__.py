@@ -14,6 +14,7 @@ these modules:
 | `locking_reads` | the reads of read-write transactions, their validation, and the release of their locks |
 | `prefetching` | the locks and reads that a statement requests before it writes |
 | `snapshot_reads` | reads at a timestamp, which take no locks |
+| `at_once` | the reads and locks of a statement by key on this node, which need no request |
 | `commits` | one-phase commits and prepares, with the help of `commit_locks` |
 | `outcomes` | decisions, recovery and fences, which record whether a transaction committed |
 | `resolution` | requests that make prepared writes visible, or drop them |

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.locks import LockEntry, LockTable
 from txndb.ranges.state import RangeState
@@ -30,7 +29,7 @@ def decline(
     if request.unlocked and not locks.can_take(entry, request.unlocked):
         return BUSY
     if request.absent:
-        stored = mvcc.get_all(state.engine, request.absent, TIMESTAMP_MAX, 0)
+        stored = mvcc.get_newest(state.engine, request.absent, 0, state.max_applied_ts)
         if stored is None or stored[0].count(None) != len(request.absent):
             return EXISTS
     if not request.token and type(request) is api.Prepare and _may_be_resolved(request, state):

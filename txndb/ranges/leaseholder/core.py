@@ -134,6 +134,7 @@ class Leaseholder:
             pacer=pacer or ResolvePacer(),
             meter=self.meter,
             is_at_rest=self.is_at_rest,
+            may_answer=self._may_answer,
         )
 
     # -- the beginning and the end of the term ---------------------------------------------------------------
@@ -235,6 +236,16 @@ class Leaseholder:
             self._waits.for_lease_renewal(handle, request)
             return None
         return reply
+
+    def parts_if_serving(self) -> Parts | None:
+        """Return the parts for a function of `at_once`, or None if `handle` would redirect or park any request."""
+        if (
+            self.phase is Phase.SERVING
+            and self._boundaries.pending_merge is None
+            and self.state.freeze is None
+        ):
+            return self._parts
+        return None
 
     def _may_answer(self) -> bool:
         """Whether the lease still holds. This is checked after the last effect of a request, because the process may

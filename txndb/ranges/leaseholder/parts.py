@@ -41,3 +41,4 @@ class Parts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     pacer: ResolvePacer
     meter: Meter
     is_at_rest: Callable[[], bool]
+    may_answer: Callable[[], bool]

@@ -5,7 +5,7 @@ It locks and reads the keys that a statement will write, and checks the parents 
 
 from __future__ import annotations
 
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder.commit_locks import BUSY
 from txndb.ranges.leaseholder.parts import Parts
@@ -24,7 +24,7 @@ def on_prefetch(parts: Parts, request: api.Prefetch, handle: Handle) -> Reply:
     if entry is None:
         return parts.locking.explain_loss(request.txn.attempt, keys[0])
     is_free = locks.can_take(entry, request.keys) and locks.can_take(entry, request.existence_keys, SHARED)
-    if not is_free or (gathered := parts.reader.gather(request.keys, TIMESTAMP_MAX)) is None:
+    if not is_free or (gathered := parts.reader.gather_newest(request.keys)) is None:
         if is_new:
             parts.locking.end(entry)
         return BUSY
@@ -36,11 +36,11 @@ def on_prefetch(parts: Parts, request: api.Prefetch, handle: Handle) -> Reply:
     if locks.queue:  # The entry may have passed a waiter, which can now wound it (K9).
         locks.pump()
     values, newest = gathered
-    present, parents_ts = _present_parents(parts, request.existence_keys)
-    return api.Values(entry.token, values, max(newest, parents_ts), present=present)
+    present, parents_ts = present_parents(parts, request.existence_keys)
+    return api.Values(entry.token, values, Timestamp(max(newest, parents_ts)), present=present)
 
 
-def _present_parents(parts: Parts, existence_keys: list[bytes]) -> tuple[tuple[bytes, ...], Timestamp]:
+def present_parents(parts: Parts, existence_keys: list[bytes]) -> tuple[tuple[bytes, ...], Timestamp]:
     """Return the parents of these locked existence keys that certainly exist, and their newest timestamp.
 
     A transaction that is committing may change a parent but cannot remove it, so this need not wait for one. The
@@ -48,7 +48,7 @@ def _present_parents(parts: Parts, existence_keys: list[bytes]) -> tuple[tuple[b
     """
     state = parts.state
     parents = [key[:-1] for key in existence_keys if key > state.descriptor.start]
-    gathered = parts.reader.gather(parents, TIMESTAMP_MAX) if parents else None
+    gathered = parts.reader.gather_newest(parents) if parents else None
     if gathered is None:
         return (), Timestamp(0)
     values, newest = gathered
@@ -56,4 +56,4 @@ def _present_parents(parts: Parts, existence_keys: list[bytes]) -> tuple[tuple[b
     if newest > (past := parts.timestamps.highest_past()):
         earlier_values, _ = parts.reader.gather(parents, past) or ([], past)
         parents = [key for key, value in zip(parents, earlier_values, strict=False) if value is not None]
-    return tuple(parents), newest
+    return tuple(parents), Timestamp(newest)

@@ -23,17 +23,23 @@ def on_get(parts: Parts, request: api.SnapshotGet | api.Get, handle: Handle) -> 
         return moved
     if (reply := parts.timestamps.admit_snapshot(request, handle)) is not None:
         return reply
-    locks = parts.locks
-    if locks.entries:
-        for key in locks.written_among(request.keys):
-            for entry in locks.committing(key, None, request.at):
-                if _first_pending_key(parts, entry, key, key + b"\0") is not None:
-                    return _wait_for_writer(parts, entry, key, handle, request)
+    if parts.locks.entries and (writer := pending_writer(parts, request.keys, request.at)) is not None:
+        return _wait_for_writer(parts, *writer, handle, request)
     gathered = parts.reader.gather(request.keys, request.at)
     if gathered is None:
         return api.ANSWER_TOO_LARGE
     values, _ = gathered
     return api.Values(b"", values, Timestamp(0))
+
+
+def pending_writer(parts: Parts, keys: list[bytes], at: Timestamp) -> tuple[LockEntry, bytes] | None:
+    """Return a transaction that may still commit one of the keys at or below `at`, and that key."""
+    locks = parts.locks
+    for key in locks.written_among(keys):
+        for entry in locks.committing(key, None, at):
+            if _first_pending_key(parts, entry, key, key + b"\0") is not None:
+                return entry, key
+    return None
 
 
 def on_scan(parts: Parts, request: api.SnapshotScan, handle: Handle) -> Reply:

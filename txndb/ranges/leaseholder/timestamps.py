@@ -68,6 +68,13 @@ class Timestamps:
             self.read_ts = at
         return None
 
+    def admit_at_once(self, at: Timestamp) -> bool:
+        """Like `admit_snapshot`, but only return False if the read would be refused or have to wait."""
+        if at < self._state.gc_threshold or self._clock.wait_us_until_allowed(at):
+            return False
+        self.record_read(at)
+        return True
+
     # -- writes ----------------------------------------------------------------------------------------------
 
     def choose_bound(self, candidate: Timestamp) -> Timestamp:

@@ -5,7 +5,7 @@ termination), and leaves SQL to the session.
 
     socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
-A statement whose plan is cached skips the per-message handlers, and in autocommit mode the task too (see `fastpath`).
+A statement whose plan is cached skips the per-message handlers, and often the task too (see `fastpath`).
 Consecutive executions of one statement are handled together (see `pipelines`).
 
 Invariants:
@@ -162,30 +162,42 @@ class PgConnection:
         """If the connection is idle, try to handle queued messages on the fast path without waking its task. Return
         False if the task must handle them.
         """
-        if not self._is_idle or self.stream.writing_paused or not self._may_batch():
+        stream = self.stream
+        if not self._is_idle or stream.writing_paused or self._close_requested:
             return False
-        route = self._route_next(may_batch=True)
-        self._route = None if route is Route.BATCH else route
-        return route is Route.BATCH
+        route = self._route_next(may_batch=self._may_batch())
+        if route is None:
+            assert self._session is not None
+            if stream.queue or self._session.context.timeouts.has_idle_timeout:
+                return False
+            stream.release(0)
+        elif route is not Route.BATCH:
+            self._route = route
+            return False
+        return True
 
     def _may_batch(self) -> bool:
         """Whether the connection is between transactions, and may begin another."""
         assert self._session is not None
         return not (self._session.in_transaction or self._skipping or self._portals or self._close_requested)
 
-    def _route_next(self, *, may_batch: bool) -> Route:
-        """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted."""
+    def _route_next(self, *, may_batch: bool) -> Route | None:
+        """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted. Return
+        None if it has been answered already.
+        """
         queue = self.stream.queue
         assert self._fast_path is not None
         if self._skipping:
             return Route.GENERAL
-        # In a transaction, even a Parse from the cache can fail, so it needs the regular handler.
-        if may_batch and type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
-            queue.popleft()
+        if type(queue[0]) is frontend.Parse and len(queue) > 1:
+            with contextlib.suppress(TxndbError):  # The regular handler reports it.
+                if self._parse_cached(queue[0]):
+                    queue.popleft()
+                    self._request_pending = True
         route = self._fast_path.route()
         if route is Route.BATCH and not (may_batch and self._fast_path.submit()):
             return Route.GENERAL
-        return route
+        return None if route is Route.IN_BLOCK and self._fast_path.answer_at_once() else route
 
     def _finish_fast_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
@@ -443,7 +455,7 @@ class PgConnection:
                 await self._answer_in_block(fast_path)
             elif route is Route.SET and (executions := take_executions(queue, self._statements, session)):
                 await self._answer_executions(executions)
-            else:
+            elif route is not None:
                 message = queue.popleft()
                 kind = type(message)
                 if (
@@ -471,7 +483,7 @@ class PgConnection:
     async def _answer_in_block(self, fast_path: FastPath) -> None:
         """Run a statement whose route is IN_BLOCK, and send its result and ReadyForQuery."""
         try:
-            result = await fast_path.start_in_block()
+            result = await fast_path.run_in_block()
             await self._send(result, fast_path.describe(result))
         except GoneError:
             raise

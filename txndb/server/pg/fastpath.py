@@ -7,14 +7,15 @@ which runs it together with other sessions' statements (`sql.session.batching`).
 the response. The statement's messages stay queued until then, so that the connection's task can still handle them if
 the batch declines the statement.
 
-A statement in a transaction block runs in the connection's task, so that a cancel request or a timeout can interrupt
-it. The socket's read callback resumes that task directly.
+A statement in a transaction block is answered in the socket's read callback too, if it need not wait
+(`sql.session.at_once`). Any other runs in the connection's task, so that a cancel request or a timeout can interrupt
+it. The callback resumes that task directly.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from txndb.pgwire import backend, frontend
@@ -22,12 +23,15 @@ from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
+from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.session.api import Result
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
+QUICK_BYTES_MAX: Final = 16 * 1024
+"""Larger rows with arrays or records are encoded with yield points."""
 
 log = logging.getLogger(__name__)
 
@@ -59,6 +63,8 @@ class FastPath:
         self._shape: Shape | None = None
         self._unstarted: tuple[Source, Sequence[Datum]] | None = None
         """The statement and its parameters, until it is started."""
+        self._result: Result | None = None
+        """The result of a statement that has run at once, if the connection's task has to send it."""
 
     def route(self) -> Route:
         """Return the route of the statement at the head of the queue. Any other message has the general route."""
@@ -109,21 +115,66 @@ class FastPath:
         self._unstarted = None
         return is_started
 
-    def start_in_block(self) -> Awaitable[Result]:
-        """Start the statement whose route is IN_BLOCK, and remove its messages from the queue."""
+    def answer_at_once(self) -> bool:
+        """Try to run and answer the statement whose route is IN_BLOCK. If this fails, `run_in_block` must follow."""
         assert self._unstarted is not None
-        source, params = self._unstarted
+        first = self._stream.queue[0]
+        prepared = self._statements[first.statement].prepared if type(first) is frontend.Bind else None
+        result = self._session.run_at_once(*self._unstarted, prepared)
+        if result is None:
+            return False
+        answer = self._quick_answer(result)
+        if answer is None:
+            self._result = result
+            return False
+        self._take_messages()
+        self._finish(answer)
+        return True
+
+    def _quick_answer(self, result: Result) -> bytes | None:
+        """Return the encoded result, or None if encoding fails or may take long. The task then does it."""
+        complete = backend.command_complete(result.tag)
+        if result.columns is None:
+            return complete
+        try:
+            shape = (
+                self._shape
+                if self._message_count > 1
+                else self._codecs.shape(result.columns, (), self._session)
+            )
+            if shape is None or (shape.has_structure and rows_bytes(result.rows) > QUICK_BYTES_MAX):
+                return None
+            rows = shape.encode(result.rows)
+        except Exception:  # noqa: BLE001 - see the docstring
+            return None
+        return rows + complete if self._message_count > 1 else shape.description + rows + complete
+
+    def _take_messages(self) -> Statement | None:
+        """Remove the messages of the statement from the queue, and confirm its Bind. Return its prepared statement."""
         self._unstarted = None
         queue = self._stream.queue
         first = queue.popleft()
         if type(first) is not frontend.Bind:
-            return self._session.run(source, params)
+            return None
         for _ in range(self._message_count - 1):
             queue.popleft()
         statement = self._statements[first.statement]
         self._portals[""] = statement, first.result_formats
         self._confirm_bind()
-        return self._session.run_prepared(statement.prepared, params)
+        return statement
+
+    async def run_in_block(self) -> Result:
+        """Run or continue the statement that `answer_at_once` has not answered."""
+        assert self._unstarted is not None
+        source, params = self._unstarted
+        result = self._result
+        self._result = None
+        statement = self._take_messages()
+        if result is not None:
+            return result
+        if statement is None:
+            return await self._session.run(source, params)
+        return await self._session.run_prepared(statement.prepared, params)
 
     def _confirm_bind(self) -> None:
         """Queue BindComplete, and the response to Describe if the client sent one."""

@@ -6,6 +6,8 @@ import asyncio
 from typing import Final
 
 from txndb.sim.broken.variants import Variant
+from txndb.sql.executor.by_key.access import Outcome
+from txndb.sql.executor.writes.entries import row_writes
 from txndb.sql.session.batching import batch
 from txndb.sql.session.batching.batch import ReadBatch, StatementBatch, WriteBatch
 from txndb.sql.session.batching.statement import BatchedStatement
@@ -14,6 +16,7 @@ from txndb.sql.session.context import SessionContext
 _read = ReadBatch._execute
 _write = WriteBatch._execute
 _advance = WriteBatch._advance
+_take_effect = WriteBatch._take_effect
 
 
 async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
@@ -39,11 +42,20 @@ async def _answer_before_commit(self: WriteBatch) -> None:
         statement.on_end(statement, True)
 
 
+def _hide_earlier_writes(self: WriteBatch, statement: BatchedStatement, result: Outcome) -> None:
+    """Break rule B2: the statements of a batch do not see the writes of those that have finished before them."""
+    values = dict(self._read.values)
+    _take_effect(self, statement, result)
+    self._read.values.update(values)
+
+
 def _keep_failed_writes(self: WriteBatch, statement: BatchedStatement) -> bool:
-    """Break rule B3: keep the writes of a failed statement in its batch."""
+    """Break rule B3: keep the rows of a failed INSERT in its batch."""
     waits = _advance(self, statement)
-    if statement.error is not None and statement in self._statements:
-        self._take_effect(statement)
+    plan = statement.executable.by_key
+    if statement.error is not None and plan is not None and plan.writer is not None:
+        for row in statement.new_rows or ():
+            self._txn.put_all(dict(row_writes(plan.writer.codec, row)))
     return waits
 
 
@@ -58,7 +70,7 @@ def _cancel_without_abort(self: StatementBatch, statement: BatchedStatement) -> 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "B1": [Variant(ReadBatch, "_execute", _read_at_earlier_timestamp)],
     "B2": [Variant(WriteBatch, "_execute", _answer_before_commit)],
-    "B2-order": [Variant(WriteBatch, "_has_stale_reads", lambda self, statement: False)],
+    "B2-order": [Variant(WriteBatch, "_take_effect", _hide_earlier_writes)],
     "B3": [Variant(WriteBatch, "_advance", _keep_failed_writes)],
     "B4": [Variant(StatementBatch, "interrupt", _cancel_without_abort)],
     "B4-catalog": [

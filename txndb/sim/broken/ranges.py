@@ -231,7 +231,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
     "W2": [Variant(LockTable, "is_free", lambda self, entry, start, end, mode: True)],
     "W3": [Variant(LockTable, "adopt_prepared", _adopt_without_staged_parts)],
-    "K12": [Variant(prefetching, "_present_parents", _parents_taken_for_granted)],
+    "K12": [Variant(prefetching, "present_parents", _parents_taken_for_granted)],
     "staged": [Variant(snapshot_reads, "_first_pending_key", _shows_at_once)],
     "phantom": [
         Variant(locking_reads, "_items_of_page", _lock_rows_only),

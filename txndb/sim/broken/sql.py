@@ -24,7 +24,6 @@ from txndb.sql.executor.scans.bounds import BoundsCode
 from txndb.sql.executor.sequences.cache import Counter, SequenceCache
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.replication import sorting
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
@@ -101,7 +100,7 @@ _first_elements = BoundsCode._first_elements
 def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], reverse: bool) -> Any:
     return _first_elements(
         self,
-        x if x.txn is None else x.with_view(full_txn(x.txn).unlocked_view(at_once=True)),
+        x if x.txn is None else x.with_view(x.txn.unlocked_view(at_once=True)),
         given,
         reverse,
     )

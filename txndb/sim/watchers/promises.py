@@ -26,9 +26,9 @@ These checks only observe, and have no effect on a run.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from txndb.primitives.ids import RangeId, Timestamp, make_timestamp
+from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
 from txndb.ranges import api
@@ -41,9 +41,10 @@ from txndb.ranges.command import (
     PrepareCommand,
 )
 from txndb.ranges.descriptor import node_of
-from txndb.ranges.leaseholder import Handle, Leaseholder
+from txndb.ranges.leaseholder import Handle, Leaseholder, at_once
+from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.outputs import MergeApplied, Output, SendResponse, StartedServing
-from txndb.ranges.replica import QUIESCE_TICKS, Replica
+from txndb.ranges.replica import QUIESCE_TICKS, Arguments, Replica, T
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.parallel import ParallelCommits
@@ -307,6 +308,22 @@ class WatchedReplica(Replica):
                 self._promises.on_answer(self._name, holder)
         self._locked.has_come()
         return response
+
+    def serve_at_once(
+        self,
+        gateway: NodeId | None,
+        serve: Callable[[Parts, list[bytes], *Arguments], T | None],
+        keys: list[bytes],
+        *arguments: *Arguments,
+    ) -> T | None:
+        holder = self.leaseholder
+        answer = super().serve_at_once(gateway, serve, keys, *arguments)
+        if holder is not None and answer is not None:
+            if cast(object, serve) is at_once.read:
+                self._promises.on_read(self._name, holder, cast(tuple[Timestamp], arguments)[0])
+            self._promises.on_answer(self._name, holder)
+            self._locked.has_come()
+        return answer
 
     def on_output(self, output: Output) -> None:
         """Check an output of the replica, such as the answer to a read."""

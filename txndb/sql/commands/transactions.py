@@ -103,9 +103,7 @@ async def release(
     session: Session, node: ast.Release, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """RELEASE SAVEPOINT."""
-    found = _in_block(block, "RELEASE SAVEPOINT")
-    found.release_savepoint(node.name)
-    session.queries.release_to_depth(len(found.savepoints))
+    session.transactions.release_savepoint(_in_block(block, "RELEASE SAVEPOINT"), node.name)
     return Result("RELEASE")
 
 

@@ -13,7 +13,6 @@ from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
-from txndb.sql.executor.by_key import ROWS_MAX
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
@@ -49,7 +48,7 @@ from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import PointScan, VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
-from txndb.sql.executor.operators.values import FoldedRows, plain_rows
+from txndb.sql.executor.operators.values import FEW_ROWS, FoldedRows, plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.references.scans import UnderCatalogLease
@@ -182,7 +181,7 @@ class Builder:
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
         is_on_demand = self.effects.note(expr for row in node.exprs for expr in row)
         if node.folded is not None:
-            if node.folded.rows_max > ROWS_MAX:
+            if node.folded.rows_max > FEW_ROWS:
                 require_yield_points()
             rows = FoldedRows([row_tuple(self.gen(), row) for row in node.exprs], node.folded.slot)
             return rows if is_on_demand else ops.Constant(rows.make_all)

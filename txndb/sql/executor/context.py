@@ -9,18 +9,19 @@ from typing import Any, NamedTuple, Protocol
 
 from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
 from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
+from txndb.sql.executor.references.cache import IndexCopy
 from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.trigger_events import TriggerEvent, TriggerState
 from txndb.sql.types import EvalContext
-from txndb.txn.api import ReadView
+from txndb.txn.api import ReadView, Span, Txn
 from txndb.txn.buffer.key_set import KeySet
 
 PAUSE_ROWS = 4096
@@ -55,8 +56,19 @@ _entry_bytes = methodcaller("size_bytes")
 NOTHING_DEFERRED = Deferred()
 
 
+class Bindings(Protocol):
+    """What the expressions of one execution read besides their rows."""
+
+    @property
+    def params(self) -> Sequence[Datum]: ...
+    @property
+    def env(self) -> EvalContext: ...
+
+
 class SessionTransaction(Protocol):
     """The part of a session's transaction that the executor uses."""
+
+    deferred: Deferred
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
@@ -69,6 +81,9 @@ class SessionTransaction(Protocol):
 
     def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
         """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
+
+    def reference_copy(self, table: TableDesc, span: Span, snapshot_ts: Timestamp | None) -> IndexCopy | None:
+        """Return the cached index with the span `span`, if `reference_view` would read from it without loading it."""
 
     def note_reference_write(self, table: TableDesc) -> None:
         """Record that rows of a reference table were written, so that the commit raises its version (rule N9)."""
@@ -150,7 +165,7 @@ class ExecContext:
         params: Sequence[Datum],
         env: EvalContext,
         catalog: Catalog,
-        txn: PointTxn | None = None,
+        txn: Txn | None = None,
         budget: MemoryBudget | None = None,
         deferred: Deferred = NOTHING_DEFERRED,
     ) -> None:
@@ -180,23 +195,6 @@ class ExecContext:
         view: object = self.view
         return view is self.txn
 
-    def reuse(
-        self, view: ReadView, catalog: Catalog, txn: PointTxn | None, deferred: Deferred
-    ) -> ExecContext:
-        """Reset this context for another statement that reads and writes only by key (`by_key.is_by_key`), and return
-        it.
-
-        Such statements have no CTEs or triggers, so only these fields need to be reset.
-        """
-        self.view = view
-        self.catalog = catalog
-        self.txn = txn
-        self.deferred = deferred
-        self.changed = self.work.usage = None
-        self.work.locked_parents = None
-        self.work.rows = 0
-        return self
-
     def restart(self) -> None:
         """Forget the rows, pending checks and trigger events of a statement that starts again."""
         self.release_shared()
@@ -204,12 +202,6 @@ class ExecContext:
         self.changed = None
         self.work.triggers = None
         self.work.restarts += 1
-
-    def clear(self) -> None:
-        """Drop the references to the last statement's transaction, parameters and rows."""
-        self.view = self.txn = self.work.block = self.changed = None  # type: ignore[assignment]
-        self.params = ()
-        self.deferred = NOTHING_DEFERRED
 
     def holding(self) -> MemoryAccount:
         """Return a context manager that counts an operator's rows against the memory budget."""

@@ -21,7 +21,6 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
@@ -82,9 +81,7 @@ class Exclusion:
             if (prefix := self._span(row)) is not None:
                 spans.setdefault(prefix, set()).add(self._index.full_key(row))
         for prefix, keys in spans.items():
-            await self._sweep(
-                [(key in keys, one) for key, one in await self._entries(prefix, full_txn(txn_of(x)))], x
-            )
+            await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
 
     async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
         """Raise 23P01 if any two rows of the table conflict. The constraint's index need not be readable yet."""

@@ -19,7 +19,7 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.by_key import is_by_key, uses_reference_table
+from txndb.sql.executor.by_key.plans import KeyedPlan, compile_by_key
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.constraints.foreign_keys import parents_to_prefetch
@@ -28,7 +28,7 @@ from txndb.sql.executor.effects import Effects
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
-from txndb.sql.executor.spill.stores import ResultRows, as_list
+from txndb.sql.executor.spill.stores import ResultRows
 from txndb.sql.executor.statement_snapshot import hiding_writes
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
@@ -75,6 +75,8 @@ class Executable:
     inputs: CacheInputs
     """The catalog entries that planning read, set by the planner. The cached plan is valid while they are unchanged."""
     operator: Operator | ModifyTable = _Draft()
+    by_key: KeyedPlan | None = None
+    """The plan as one function, if it accesses a few rows by key."""
     changes: Sequence[tuple[int, ModifyTable]] = ()
     published_prefixes: tuple[bytes, ...] = ()
     """If the statement writes to a published table, the key prefix of that table's rows."""
@@ -113,8 +115,6 @@ class Executable:
         self.may_be_long = self.read_only and self._has_many_rows
         """Whether a query may return too many rows to hold in memory."""
         self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
-        self.is_by_key = is_by_key(plan, catalog)
-        """Whether the statement may share a transaction with statements of other sessions (see `by_key`)."""
         root = plan.root
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
         """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
@@ -127,9 +127,7 @@ class Executable:
         # A query that always runs as a custom plan needs no operators. Those of DML record catalog dependencies.
         if not self.read_only or plan.choices is None or plan.choices.generic_signature is not None:
             self._build(builder or Builder(catalog, len(plan.param_types)))
-        self.may_be_batched = self.is_by_key and not (
-            self.locked_references or uses_reference_table(plan, uses, catalog)
-        )
+        self.may_be_batched = self.by_key is not None and self.by_key.may_be_batched
 
     def _build(self, builder: Builder) -> None:
         plan = self.plan
@@ -150,7 +148,8 @@ class Executable:
         is_large = steps_taken() - steps_before > FUNCTION_NODES
         self.handles_large_values = requirement_count() > requirements_before
         self.may_wait = plan.has_effects or is_large or self.handles_large_values
-        self.is_by_key &= not is_large
+        if not (is_large or self.locked_references or self._variants):
+            self.by_key = compile_by_key(plan, self.operator, builder.catalog, self.uses)
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
         """Return the run-time parameter list: `values`, then empty places for the outer columns of correlated
@@ -168,20 +167,6 @@ class Executable:
         These are a list, or a `RowStore` if they are many.
         """
         return self._run_whole(x) if self._variants is None else self._run_chosen(x)
-
-    async def run_without_waiting(self, x: ExecContext) -> tuple[int, Rows]:
-        """Run a plan that reads and writes only by key (`is_by_key`), with the same result as `run`.
-
-        It bypasses `sql.bridge`, so a SQL function that would have to wait raises `CannotWaitError`.
-        """
-        operator = self.operator
-        if isinstance(operator, Operator):
-            rows = await operator.collect(x)
-            return len(rows), rows
-        count, returned = await operator.run(x)
-        if x.changed is not None:
-            await run_after_checks(x)
-        return count, as_list(returned)
 
     async def _run_chosen(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         return await (await self.for_execution(x))._run_whole(x)

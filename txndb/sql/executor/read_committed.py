@@ -70,6 +70,9 @@ class StatementView:
             )
         return values
 
+    def get_at_once(self, keys: list[bytes]) -> list[bytes | None] | None:
+        return self.snapshot.get_at_once(keys)
+
     async def scan(
         self,
         start: bytes,

@@ -22,7 +22,6 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.routine_runtime import routines_of
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.trigger_events import TransitionCapture, TriggerEvent, TriggerState
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.optimizer.routine_bodies import DeclaredType
@@ -50,7 +49,7 @@ async def fire_queued(firing: TriggerEvent, x: ExecContext) -> None:
     assert x.work.triggers is not None
     used_table_ids = [table_id for table_id, _ in x.work.triggers.captures]
     # Even a trigger that is not volatile sees the statement's writes.
-    await routines_of(x.env).entered(x.with_view(full_txn(txn_of(x))), fire, used_table_ids)
+    await routines_of(x.env).entered(x.with_view(txn_of(x)), fire, used_table_ids)
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None:

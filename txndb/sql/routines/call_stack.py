@@ -204,6 +204,13 @@ class CallStack:
         x = self.context.exec_context(self.block, self.catalog(), ())
         x.view = self.view or x.view
         execution = Execution(self.session.transactions, self.block, found, x, values)
+        if self.view is None and found.by_key is not None:
+            count, rows = wait(execution.run_to_end())
+            return (
+                (min(count, wanted), rows[:wanted])
+                if wanted and found.by_key.writer is None
+                else (count, rows)
+            )
         return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
 
     def utility(self, source: Source, values: Sequence[Datum]) -> Result:

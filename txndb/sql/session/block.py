@@ -39,6 +39,7 @@ from txndb.sql.catalog.temporary import is_private
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.executor.references.cache import IndexCopy
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session import migrations, reference_tables
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
@@ -48,7 +49,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings, StoredValue
 from txndb.sql.statistics.cache import TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
-from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
+from txndb.txn.api import LockMark, ReadView, Snapshot, Span, Txn
 
 T = TypeVar("T")
 
@@ -298,6 +299,19 @@ class Block:
             return None
         return reference_tables.leased_view(self.services, self.lease, table, ordinary)
 
+    def reference_copy(self, table: TableDesc, span: Span, snapshot_ts: Timestamp | None) -> IndexCopy | None:
+        """Return the cached index with the span `span`, if `reference_view` would read from it without loading it."""
+        lease = self.lease
+        if (
+            lease is None
+            or table.id in self.uncached_references
+            or not reference_tables.add_to_read_set(lease, table)
+        ):
+            return None
+        if snapshot_ts is not None and not reference_tables.is_in_force_at(lease, snapshot_ts):
+            return None
+        return self.services.references.loaded_copy(table, span)
+
     def bypass_cache(self, table_ids: frozenset[int], *, writes: bool) -> None:
         """Begin a statement that locks rows of these reference tables, or that `writes` to one of them.
 
@@ -432,14 +446,25 @@ class Block:
                     if cached is not None
                     else await self._wait_for_lease(leases.acquire(age, self.view))
                 )
-            self.lease = lease
-            self.catalog = self.base = lease.catalog
-            self.allow_yield()
+            self._start_with(lease)
             if self.must_be_newest and not lease.is_newest():
                 await self.renew()
         elif self.lease is not None and self.lease.catalog is not self.base:
             self._rebase(self.lease.catalog)
+        assert self.catalog is not None
         self.catalog.name_types()
+        return self.catalog
+
+    def _start_with(self, lease: CatalogLease) -> None:
+        self.lease = lease
+        self.catalog = self.base = lease.catalog
+        self.allow_yield()
+
+    def start_at_once(self) -> Catalog | None:
+        """Take the first catalog lease if the node holds one, and return its catalog."""
+        lease = self.services.leases.cached(self.txn.age if self.txn is not None else None)
+        if lease is not None:
+            self._start_with(lease)
         return self.catalog
 
     def bound(self) -> Catalog | None:

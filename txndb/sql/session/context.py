@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Protocol, cast
 
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
@@ -23,11 +22,10 @@ from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionEvalContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
-from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
+from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences.functions import SequenceState
 from txndb.sql.executor.spill.accounts import LastingAccount
-from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
@@ -43,13 +41,6 @@ from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
-from txndb.txn.api import ReadView
-
-
-class BatchedTxn(PointTxn, SessionTransaction, Protocol):
-    """A batched statement as the executor sees it: a stand-in for a transaction. `BatchedStatement` implements
-    it.
-    """
 
 
 class SessionContext:
@@ -108,14 +99,12 @@ class SessionContext:
         self.reads_committed = False
         """Whether the default isolation level is READ COMMITTED or READ UNCOMMITTED."""
         self.may_batch = False
-        """Whether the settings allow autocommit statements to join batches."""
+        """Whether the settings allow shortcuts: batches, sets and the functions of statements by key."""
         self._tracking_catalog = self.functions.catalog
+        self.has_left_by_key = False
+        """Whether the running statement was tried by key already, and has turned out to need the general executor."""
         self.committed_range_count = 0
         """The number of ranges in which the running statement has committed."""
-        self._reused_context = ExecContext(
-            cast(ReadView, None), (), self.env, self._tracking_catalog, budget=services.budget
-        )
-        """The execution context that is reused by all top-level statements that access rows only by key."""
         self.settings_version = 0
         """A counter that increases whenever a setting changes."""
         self.apply_settings()
@@ -176,28 +165,23 @@ class SessionContext:
         self.env.ivfflat_probes = int(settings.get("ivfflat.probes"))
         self.info.application_name = settings.get("application_name")
 
-    def exec_context(
-        self, block: Block, catalog: Catalog, params: Sequence[Datum], *, reuse: bool = False
-    ) -> ExecContext:
-        """Return the execution context for a statement in `block`.
+    def exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
+        """Return the execution context for a statement in `block`."""
+        env = self.env
+        if env.routines is not None and routines_of(env).call_stack.places:
+            self.info.running = block
+            return self._nested_exec_context(block, catalog, params)
+        tracking = self.begin_statement(block, catalog, self.services.wall_us())
+        return self._new_exec_context(block, tracking, params)
 
-        `reuse` allows one cached context to be used again. It is for statements that access rows only by key and do not
-        stream their results.
+    def begin_statement(self, block: Block, catalog: Catalog, wall_us: int) -> Catalog:
+        """Give SQL functions the transaction, the catalog and the time of a client's statement.
+
+        Return the catalog as `use_catalog` does.
         """
         env = self.env
         self.info.running = block
-        if env.routines is not None and routines_of(env).call_stack.places:
-            return self._nested_exec_context(block, catalog, params)
-        tracking = self._tracking_catalog
-        lease = block.lease
-        if (
-            self.functions.catalog is not tracking
-            or tracking.stamp is not catalog.stamp
-            or lease is None
-            or tracking.noted is not lease.noted
-        ):
-            tracking = self.use_catalog(catalog, block)
-        env.statement_time_us = now_us = self.services.wall_us() - UNIX_EPOCH_US
+        env.statement_time_us = now_us = wall_us - UNIX_EPOCH_US
         if block.txn is not None:
             env.txn_time_us = block.txn.start_wall_us - UNIX_EPOCH_US
         elif block.explicit:
@@ -206,17 +190,10 @@ class SessionContext:
             env.txn_time_us = block.time_us
         else:
             env.txn_time_us = now_us
-        if not (reuse and self.may_batch):
-            return self._new_exec_context(block, tracking, params)
-        exec_context = self._reused_context.reuse(block.statement_view(), tracking, block.txn, block.deferred)
-        exec_context.params = params
-        exec_context.work.block = block
-        return exec_context
+        return self.use_catalog(catalog, block)
 
-    def batch_context(self, statement: BatchedTxn, catalog: Catalog) -> ExecContext:
-        """Return the execution context for a statement that is about to be batched. `statement` stands in for its
-        transaction.
-        """
+    def begin_batched_statement(self, catalog: Catalog) -> None:
+        """Like `begin_statement`, for a statement that has no transaction until it joins a batch."""
         env = self.env
         tracking = self._tracking_catalog
         if tracking.stamp is catalog.stamp:
@@ -227,10 +204,6 @@ class SessionContext:
         self.info.running = None
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
-        view = cast(ReadView, statement)  # A plan by key has no operator that scans.
-        exec_context = self._reused_context.reuse(view, tracking, statement, NOTHING_DEFERRED)
-        exec_context.work.block = statement
-        return exec_context
 
     def join_batch(self, block: Block) -> None:
         """Attach the session's statement to the transaction of its batch, `block`.
@@ -257,7 +230,6 @@ class SessionContext:
         self, text: str, plan: Plan | None, spent_us: int, *, failed: bool, calls: int = 1
     ) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
-        self._reused_context.clear()  # An idle session must not keep its last rows in memory.
         info = self.info
         statements = self.services.statements
         counts = statements.count(

@@ -27,7 +27,7 @@ class ToResult(Destination[Result]):
     async def receive(self, execution: Execution) -> Result:
         executable = execution.executable
         if not (self.streams and executable.may_be_long and execution.may_stay_open):
-            count, rows = await execution.run(executable.run)
+            count, rows = await execution.run_to_end()
             tag = command_tag(executable.kind, count)
             if self.streams and type(rows) is RowStore:
                 return Result(tag, execution.columns, rest=StoredResult(tag, rows, self._guard))
@@ -54,8 +54,6 @@ class ToPortal(Destination[None]):
     ends.
     """
 
-    reads_on_demand = True
-
     def __init__(self, portal: Portal, only_rows: int | None) -> None:
         self._portal = portal
         self._only_rows = only_rows
@@ -66,7 +64,7 @@ class ToPortal(Destination[None]):
         portal.block = execution.block
         is_read_later = self._only_rows is None
         if executable.may_write or (is_read_later and _would_delay_effects(execution)):
-            count, rows = await execution.run(executable.run)
+            count, rows = await execution.run_to_end()
             portal.hold_rows(command_tag(executable.kind, count), execution.columns, rows)
             if self._only_rows is not None:
                 await portal.read(self._only_rows)
@@ -80,8 +78,6 @@ class ToPortal(Destination[None]):
 
 class ToCursor(Destination[Cursor]):
     """A destination that creates the cursor for a DECLARE, positioned before the first row."""
-
-    reads_on_demand = True
 
     def __init__(self, node: ast.DeclareCursor, statement_bytes: int) -> None:
         self._node = node

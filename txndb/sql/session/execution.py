@@ -1,5 +1,5 @@
-"""One execution of a plan in a transaction. Every plan starts here, whatever its statement's route, and also in a
-routine, a COPY or a subscription.
+"""One execution of a plan in a transaction. Every plan that needs an execution context starts here, also in a
+routine, a COPY or a subscription. A statement by key starts in `keyed`, which keeps the same invariants.
 
 Invariants:
 1. A statement that locks or writes is refused in a read-only transaction before it runs, and in one that has
@@ -15,10 +15,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from txndb.errors import InternalError, LockTimeoutError, TxndbError
 from txndb.primitives.datum import Datum
+from txndb.sql.executor.by_key.run import KeyedView
+from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.execution_sets import NotASetError
@@ -28,6 +30,7 @@ from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.block import ERRORS_WITHOUT_DATA, Block, SavepointMark
+from txndb.sql.session.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 
@@ -40,8 +43,6 @@ class Destination(ABC, Generic[T]):
 
     executes = True
     """Whether the destination runs the statement. EXPLAIN without ANALYZE does not."""
-    reads_on_demand = False
-    """Whether the destination may read rows after other statements have run, even if the result is short."""
 
     @abstractmethod
     async def receive(self, execution: Execution) -> T:
@@ -49,13 +50,8 @@ class Destination(ABC, Generic[T]):
 
 
 class Execution:
-    """A statement that is ready to run.
+    """A statement that is ready to run."""
 
-    A statement in a batch starts before its batch has a transaction, so it has no `block`, and supports only `run`.
-    Its route guarantees that it may write, follows no DDL and never restarts (`Router`).
-    """
-
-    block: Block
     columns: tuple[ColumnInfo, ...] | None = None
     """The result columns, as the client knows them."""
     owns_block = False
@@ -67,7 +63,7 @@ class Execution:
     def __init__(
         self,
         transactions: Transactions,
-        block: Block | None,
+        block: Block,
         executable: Executable,
         exec_context: ExecContext,
         values: Sequence[Datum],
@@ -79,8 +75,6 @@ class Execution:
         self.executable = executable
         self.exec_context = exec_context
         exec_context.params = executable.parameters(values) if plan.outer_count else values
-        if block is None:
-            return
         self.block = block
         # A volatile function is refused only if it does write.
         if (
@@ -106,6 +100,23 @@ class Execution:
         if plan.calls or plan.has_effects or plan.changes:
             return self._run_in_subtransaction(work)
         return self._run_with_restarts(work, None)  # It locks all of its rows before it changes anything.
+
+    def run_to_end(self) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
+        """Run the whole statement, by its function if it accesses rows by key. Return its row count and its rows."""
+        context = self.transactions.context
+        if may_run_by_key(context, self.block, self.executable) and not context.has_left_by_key:
+            return self._run_by_key()
+        return self.run(self.executable.run)
+
+    async def _run_by_key(self) -> tuple[int, Sequence[Row]]:
+        x = self.exec_context
+        view = cast(KeyedView, x.view)
+        keyed = KeyedExecution(self.transactions.context, self.block, self.executable, x.params, view, x.work)
+        try:
+            outcome = keyed.call() or await keyed.finish()
+            return await self.run(self.executable.run) if outcome is None else (outcome.count, outcome.rows)
+        finally:
+            keyed.close()
 
     def run_step(self, step: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
         """Run a part of an INSERT whose rows arrive in parts, as in COPY."""
@@ -200,7 +211,7 @@ class Execution:
                 await stream.aclose()
 
     async def _all_at_once(self) -> AsyncGenerator[Rows, None]:
-        _, rows = await self.run(self.executable.run)
+        _, rows = await self.run_to_end()
         for batch in pieces_of(rows, PAUSE_ROWS):
             yield batch
             await self.exec_context.yield_to_loop(len(batch))

@@ -99,6 +99,21 @@ class Guard:
         """Whether the session may run no more statements."""
         return self._termination is not None
 
+    def begin_at_once(self) -> bool:
+        """Note that a statement begins which is over before anything can interrupt it. Return False if it may not."""
+        if self._termination is not None:
+            return False
+        self._pending_cancel = None
+        if self._interrupt_reason is not None:
+            self._forget_interrupt()
+        self.began_us = self._wall_us()
+        return True
+
+    def end_at_once(self) -> int:
+        """Note that this statement has ended, and return its duration."""
+        self.ended_us = self._wall_us()
+        return self.ended_us - self.began_us
+
     def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
         """Note that a statement is starting in a batch, and start its timeout. A cancel or a timeout will call
         `interrupt`.

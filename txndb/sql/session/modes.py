@@ -26,9 +26,16 @@ async def open_block(
     transactions: Transactions, modes: ast.TransactionModes, params: Sequence[Datum]
 ) -> None:
     """Run BEGIN outside a transaction."""
-    transactions.current = _new_block(transactions, modes, params)
+    await _load_historical_catalog(open_current_block(transactions, modes, params))
+
+
+def open_current_block(
+    transactions: Transactions, modes: ast.TransactionModes, params: Sequence[Datum] = ()
+) -> Block:
+    """Do all the work of BEGIN, except for loading the catalog of a past time."""
+    block = transactions.current = _new_block(transactions, modes, params)
     _note_deferrable(transactions, modes.deferrable)
-    await _load_historical_catalog(transactions.current)
+    return block
 
 
 def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> None:

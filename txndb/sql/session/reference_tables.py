@@ -26,17 +26,24 @@ def leased_view(
 
     The table joins the transaction's read set. The transaction must not have written to it.
     """
-    leased = lease.catalog.descriptors.get(table.id)
-    if not lease.confirmed_ts or (leased is not table and leased != table):
+    if not add_to_read_set(lease, table):
         return None
-    if not lease.may_use(frozenset((table.id,))):
-        return None
-    lease.noted.add(table.id)
     snapshot_ts = ordinary.snapshot_of(*table.key_spans[0])
     if snapshot_ts is not None and not is_in_force_at(lease, snapshot_ts):
         return None
     stored = _stored_rows(services, lease, snapshot_ts)
     return ReferenceView(table, services.references, services.compile_program, stored, ordinary)
+
+
+def add_to_read_set(lease: CatalogLease, table: TableDesc) -> bool:
+    """Make the transaction depend on this version of a table, and return True, if its lease covers that."""
+    leased = lease.catalog.descriptors.get(table.id)
+    if not lease.confirmed_ts or (leased is not table and leased != table):
+        return False
+    if not lease.may_use(frozenset((table.id,))):
+        return False
+    lease.noted.add(table.id)
+    return True
 
 
 def is_in_force_at(lease: CatalogLease, snapshot_ts: Timestamp) -> bool:

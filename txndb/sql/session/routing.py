@@ -15,11 +15,11 @@ from txndb.sql.parse import ast
 from txndb.sql.session.batching.submitter import Submitter
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.planning.planner import Planner, columns_of
+from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions
 
-_STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
+STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
 """The utility statements that take the route IN_BLOCK inside a transaction block."""
 SET_TIMEOUT_MIN_S: Final = 1.0
 """A set has one statement timeout for all its executions. With a shorter timeout, they run one by one."""
@@ -32,7 +32,7 @@ class Route(enum.Enum):
     """An autocommit statement by key shares a transaction with those of other sessions (`Submitter.submit`)."""
     IN_BLOCK = enum.auto()
     """A statement that begins, continues or commits a transaction block without being planned runs without a portal
-    (`Session.run` and `Session.run_prepared`).
+    (`Session.run_at_once`, and else `Session.run` or `Session.run_prepared`).
     """
     SET = enum.auto()
     """Consecutive executions of a DML statement by key share their requests (`pipelines.run`)."""
@@ -71,13 +71,14 @@ class Router:
             is_step = self._parsed_as(source) is ast.Begin and not self._transactions.queries.portals
         else:
             is_step = block.explicit and (
-                self._services.plans.get(source.text) is not None
-                or self._parsed_as(source) in _STEPS_OF_BLOCK
+                source.keyed_plan is not None
+                or self._services.plans.get(source.text) is not None
+                or self._parsed_as(source) in STEPS_OF_BLOCK
             )
         return Route.IN_BLOCK if is_step else Route.GENERAL
 
     def _fits_batch(self, source: Source) -> bool:
-        """Return whether an autocommit statement may join a batch. If so, `source.batch_plan` has its plan."""
+        """Return whether an autocommit statement may join a batch. If so, `source.keyed_plan` has its plan."""
         context = self._context
         transactions = self._transactions
         services = self._services
@@ -87,13 +88,10 @@ class Router:
             or (catalog := services.leases.current_catalog()) is None
         ):
             return False
-        cached = source.batch_plan
-        if cached is None or cached[0] is not catalog.stamp or cached[1] != context.settings_version:
-            plan = self._planner.valid_plan(catalog, source)
-            if plan is None or not plan.may_be_batched or not source.fits(columns_of(plan)):
-                return False
-            cached = source.batch_plan = catalog.stamp, context.settings_version, plan
-        if not cached[2].read_only and (
+        executable = self._planner.keyed_plan(catalog, source)
+        if executable is None or not executable.may_be_batched:
+            return False
+        if not executable.read_only and (
             context.reads_only
             or transactions.queries.cursors
             or services.kv.version_in_use < Since.WAIT_POLICIES
@@ -112,8 +110,14 @@ class Router:
         return executable is not None and may_run_as_set(executable)
 
     def _parsed_as(self, source: Source) -> type[ast.Statement] | None:
-        """Return the class of a statement's syntax tree, if that is known without parsing."""
-        if source.node is not None:
-            return type(source.node)
-        statements = self._services.syntax.get(source.text)
-        return type(statements[0]) if statements is not None and len(statements) == 1 else None
+        """Return the class of a statement's syntax tree, if that is known without parsing. `source` keeps the tree."""
+        if source.node is None:
+            statements = self._services.syntax.get(source.text)
+            if (
+                statements is None
+                or len(statements) != 1
+                or not isinstance(statements[0], (ast.Begin, *STEPS_OF_BLOCK))
+            ):
+                return None
+            source.node = statements[0]
+        return type(source.node)

@@ -123,9 +123,7 @@ class QueryRunner:
         source.plan = executable.plan
         if not executable.read_only and (self._queries.cursors or self._queries.portals):
             await self.materialize(block)
-        # A statement whose rows are read after this call needs a context of its own.
-        reuse = executable.is_by_key and not executable.may_be_long and not destination.reads_on_demand
-        exec_context = context.exec_context(block, catalog, (), reuse=reuse)
+        exec_context = context.exec_context(block, catalog, ())
         try:
             values = source.values(executable, params, context.env)
         except CannotWaitError:

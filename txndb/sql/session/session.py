@@ -9,6 +9,7 @@ A `Session` is made of these parts:
 | `Transactions` | the current transaction, and the state that begins and ends with it |
 | `Guard` | admission control, cancellation and timeouts of the running statement |
 | `Router` | the route of each statement |
+| `AtOnce` | running a statement of a transaction block without a task, if it need not wait |
 | `Submitter` | running a statement in a batch with those of other sessions |
 | `BackendStatus` | the status that other sessions see, as in pg_stat_activity |
 | `Planner`, `QueryRunner` | planning and running queries and DML; they have no state |
@@ -37,6 +38,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Result
+from txndb.sql.session.at_once import AtOnce
 from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.batching.submitter import Submitter
 from txndb.sql.session.block import Block
@@ -105,6 +107,7 @@ class Session:
         """The `Destination` that receives the rows of the client's statements and returns them in a `Result`."""
         self.submitter = Submitter(self.planner, self.transactions, self.guard)
         self.router = Router(self.planner, self.transactions, self.guard, self.submitter)
+        self.at_once = AtOnce(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
         self.parameters = context.parameters
@@ -224,6 +227,7 @@ class Session:
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
         self.submitter.forget()
+        self.at_once.forget()
         await self.transactions.fail(error)
 
     async def close(self) -> None:
@@ -252,7 +256,10 @@ class Session:
         """
         self.backend_status.query = sql
         source = make_source(self.services, sql, lift=not params)
-        if self.router.route(source) is Route.BATCH and (result := await self.submitter.run(source, params)):
+        route = self.router.route(source)
+        if route is Route.BATCH and (result := await self.submitter.run(source, params)):
+            return result
+        if route is Route.IN_BLOCK and (result := self.at_once.run(source, params)):
             return result
         return await self.run(source, params)
 
@@ -277,9 +284,30 @@ class Session:
         self.backend_status.query = prepared.text
         return prepared.source
 
+    def run_at_once(
+        self, source: Source, params: Sequence[Datum], prepared: PreparedStatement | None
+    ) -> Result | None:
+        """Run a statement whose route is IN_BLOCK, unless it has to wait. Then the next request must be to run it."""
+        queries = self.queries
+        if prepared is not None and (queries.portals or queries.cursors):
+            queries.close_portal("")
+        result = self.at_once.run(source, params)
+        if prepared is not None and result is not None:
+            queries.finished = prepared, result
+        return result
+
     def run(self, source: Source, params: Sequence[Datum]) -> Awaitable[Result]:
         """Run one statement without a portal."""
+        if self.at_once.unfinished is not None:
+            return self._continue(source, params)
         return self._run_guarded(self._run(source, params), source)
+
+    async def _continue(self, source: Source, params: Sequence[Datum]) -> Result:
+        """Run the rest of a statement that `at_once` has begun."""
+        try:
+            return await self.guard.run(self._run(source, params), is_continuation=True, ends=True)
+        finally:
+            self.at_once.forget()
 
     async def run_prepared(self, prepared: PreparedStatement, params: Sequence[Datum]) -> Result:
         """Do the work of Bind and Execute in one step, without creating the unnamed portal."""
@@ -353,6 +381,10 @@ class Session:
 
     def dispatch(self, source: Source, params: Sequence[Datum], block: Block | None) -> Awaitable[Result]:
         """Run a statement for the client, in `block` or in a transaction of its own."""
+        if self.at_once.unfinished is not None and block is not None:
+            return self.at_once.finish(
+                source, block, partial(self.runner.run, source, params, block, self.to_client)
+            )
         if self.services.plans.get(source.text) is None:
             node = self.planner.node(source)
             if not isinstance(node, PLANNED):

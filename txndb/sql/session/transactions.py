@@ -336,6 +336,11 @@ class Transactions:
 
     # --- savepoints
 
+    def release_savepoint(self, block: Block, name: str) -> None:
+        """Run RELEASE SAVEPOINT."""
+        block.release_savepoint(name)
+        self.queries.release_to_depth(len(block.savepoints))
+
     async def rollback_to(self, block: Block, name: str) -> SavepointMark:
         """Undo the writes, settings and queries since a savepoint, but keep the row locks."""
         mark = block.rollback_to(name)

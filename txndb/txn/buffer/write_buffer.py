@@ -204,7 +204,8 @@ class WriteBuffer:
         """Return the writes to `keys` as they were when `savepoint` was opened, or as they are now if it is None."""
         if self._is_discarded:
             raise _discarded()
-        values = self._memtable.values_at(savepoint, keys)
+        memtable = self._memtable
+        values = {} if memtable.writes.keys().isdisjoint(keys) else memtable.values_at(savepoint, keys)
         if self._spilled is not None:
             other_keys = sorted([key for key in keys if key not in values] if values else keys)
             values.update(self._spilled.look_up(other_keys, self._epoch_limit(savepoint)))

@@ -15,6 +15,7 @@ from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, Txnd
 from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder import at_once
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of, without_existence_keys
 from txndb.releases.versions import Since
 from txndb.resources.limits import GET_KEYS_MAX
@@ -97,6 +98,49 @@ class Locker:
             page = keys[first : first + GET_KEYS_MAX]
             await split_and_send(sender, page, split_keys, send, deadline_us=deadline_us)
             await self.limit_locks()
+
+    def lock_at_once(
+        self, keys: list[bytes], lock: Lock, parents: Sequence[bytes], only_if: at_once.RowTest | None
+    ) -> list[bytes | None] | None:
+        """Lock and read distinct keys without a request, or return None. See `Txn.get_at_once`."""
+        attempt = self.attempt
+        footprint = attempt.footprint
+        cache = footprint.cache
+        locked_keys = with_existence_keys(keys) if lock is Lock.UPDATE else keys
+        existence_keys = (
+            [existence_key_of(key) for key in parents if key not in cache.parents] if parents else []
+        )
+        if not existence_keys and (not keys or keys[0] in cache.values):
+            cached: StoredValues = {}
+            if self._read_cached(locked_keys, lock, cached):
+                return list(map(cached.__getitem__, keys))
+        sender = self.gateway.sender
+        descriptor = sender.local_range((keys or existence_keys)[0])
+        if descriptor is None or footprint.record_count >= footprint.check_above_count:
+            return None
+        mode = lock_mode(lock)
+        token = footprint.token_for(descriptor)
+        granted = sender.client.serve_at_once(
+            descriptor.range_id,
+            at_once.lock,
+            locked_keys,
+            mode,
+            existence_keys,
+            attempt.meta,
+            token,
+            attempt.waits,
+            only_if,
+        )
+        if granted is None:
+            return None
+        self.record_spans(descriptor, granted.token, zip(keys + existence_keys, repeat(None)))
+        self.record_mode(locked_keys, mode)
+        self.record_version(granted.newest)
+        cache.add(zip(locked_keys, granted.values, strict=True), granted.newest)
+        if existence_keys:
+            self.record_mode(existence_keys, SHARED)
+            cache.add_parents(granted.present)
+        return granted.values[::2] if lock is Lock.UPDATE else granted.values
 
     def _read_cached(self, keys: Sequence[bytes], lock: Lock, read_into: StoredValues) -> bool:
         """Read keys without a request if all are locked strongly enough and cached, and return whether they are."""

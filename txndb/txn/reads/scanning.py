@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from txndb.errors import TxndbError
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of
 from txndb.releases.versions import Since
 from txndb.resources.limits import LOCKED_SPANS_MAX
@@ -52,6 +53,29 @@ class LockingReader:
             if lock is Lock.UPDATE:
                 await self._locker.lock_for_write(list(map(existence_key_of, writes)))
         return list(map(values.__getitem__, keys))
+
+    def get_at_once(
+        self,
+        keys: list[bytes],
+        lock: Lock = Lock.SHARED,
+        parents: Sequence[bytes] = (),
+        only_if: RowTest | None = None,
+    ) -> list[bytes | None] | None:
+        """Implement `Txn.get_at_once`."""
+        attempt = self._attempt
+        if attempt.wound is not None or attempt.yielding.read_ts:
+            return None
+        writes = attempt.buffer.values_at(self.savepoint, keys) if attempt.buffer.has_writes else None
+        if not writes:
+            return self._locker.lock_at_once(keys, attempt.upgrades.choose_lock(keys, lock), parents, only_if)
+        if lock is Lock.UPDATE:
+            return None
+        unwritten_keys = list(filterfalse(writes.__contains__, keys))
+        values = self.get_at_once(unwritten_keys, lock, parents)
+        if values is None:
+            return None
+        writes.update(zip(unwritten_keys, values, strict=True))
+        return list(map(writes.__getitem__, keys))
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
         return self._gateway.version_in_use >= since and not self.has_writes_in(start, end)

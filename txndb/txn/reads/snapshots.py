@@ -10,6 +10,7 @@ from txndb.errors import AnswerTooLargeError, TxndbError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder import at_once
 from txndb.releases.versions import Since
 from txndb.storage.history import Period
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
@@ -43,8 +44,7 @@ class SnapshotReads:
         """Return the snapshot's timestamp. If it has none yet, choose one above every acknowledged commit (rule T6)."""
         if self.timestamp is None:
             must_be_bounded(self._gateway)
-            clock = self._gateway.clock
-            self.timestamp = max(clock.latest(), clock.now())
+            self.timestamp = self._gateway.clock.snapshot_ts()
         return self.timestamp
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
@@ -73,6 +73,12 @@ class SnapshotReads:
             concurrent_if=sender.is_remote,
         )
         return list(map(values.__getitem__, keys))
+
+    def get_at_once(self, keys: list[bytes]) -> list[bytes | None] | None:
+        descriptor = self._sender.local_range(keys[0])
+        if descriptor is None:
+            return None
+        return self._sender.client.serve_at_once(descriptor.range_id, at_once.read, keys, self.fix())
 
     async def _get_in_range(
         self,
@@ -230,6 +236,13 @@ class UnlockedRead(SnapshotReads):
             if key not in writes and key not in locked:
                 return list(map(writes.get, keys, await super().get(keys)))
         return list(map(writes.get, keys, map(locked.get, keys)))
+
+    def get_at_once(self, keys: list[bytes]) -> list[bytes | None] | None:
+        writes = self._attempt.buffer.values_at(self.savepoint, keys)
+        if len(writes) == len(keys):
+            return list(map(writes.__getitem__, keys))
+        values = super().get_at_once(keys)
+        return list(map(writes.get, keys, values)) if writes and values is not None else values
 
     async def scan(
         self,

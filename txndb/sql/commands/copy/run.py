@@ -181,7 +181,7 @@ class CopyFrom:
         """
         rows = self.batch.rows
         if rows and (
-            bad := await self.insert.target.constraints.first_violation(
+            bad := self.insert.target.constraints.first_violation(
                 await self.x.call(self.stored, rows), self.x
             )
         ):

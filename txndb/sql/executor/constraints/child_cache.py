@@ -22,7 +22,8 @@ from txndb.sql.executor.context import ExecContext, StatementState
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.sizes import HASH_ENTRY_BYTES, rows_bytes
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.writes.writer import CHANGED_AT_ONCE, keys_freed_by_delete, txn_of
+from txndb.sql.executor.writes.entries import keys_freed_by_delete
+from txndb.sql.executor.writes.writer import CHANGED_AT_ONCE, txn_of
 from txndb.txn.api import Lock
 
 ENTRY_BYTES: Final = 3 * HASH_ENTRY_BYTES

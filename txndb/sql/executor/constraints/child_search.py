@@ -23,7 +23,6 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.scans.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writes.writer import in_turns, txn_of
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.types.context import SEQUENTIAL, EvalContext
@@ -135,7 +134,7 @@ class TableSearch:
         x.env.scans[codec.table.id, SEQUENTIAL] += 1
         program = self._program(removed, x)
         for span in codec.primary.spans:
-            async for batch in full_txn(txn_of(x)).scan(*span, lock=Lock.SHARED, program=program):
+            async for batch in txn_of(x).scan(*span, lock=Lock.SHARED, program=program):
                 if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
                     yield await self._locked(rows, x, lock)
         await x.yield_to_loop(PAUSE_ROWS)  # A filter may have passed over many rows without a pause.
@@ -163,7 +162,7 @@ class TableSearch:
     async def _scan_index(
         self, index: IndexCodec, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
     ) -> AsyncIterator[Rows]:
-        txn = full_txn(txn_of(x))
+        txn = txn_of(x)
         x.env.scans[self.codec.table.id, index.id] += len(removed)
         encode = index.prefixes_encoder(self._depth)
         columns = [self._parent_column[p] for p in index.columns[: self._depth]]

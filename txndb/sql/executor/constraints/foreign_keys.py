@@ -30,12 +30,10 @@ from txndb.sql.executor.constraints.referenced_partition import StoredKey, store
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
-from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import CITEXT, MONEY
-from txndb.txn.api import Lock, ReadView, existence_key_of
-from txndb.txn.coordinator import Transaction
+from txndb.txn.api import Lock, ReadView, Txn, existence_key_of
 
 REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
 """A check of this many rows remembers their parents, because the statement probably has further batches."""
@@ -159,7 +157,7 @@ class Reference:
             return list(rows_by_key)
         return [self.place_of(key, self.parent_row_for(row), catalog).key for key, row in rows_by_key.items()]
 
-    def unprotected(self, keys: list[bytes], places: list[bytes], txn: PointTxn) -> dict[bytes, bytes]:
+    def unprotected(self, keys: list[bytes], places: list[bytes], txn: Txn) -> dict[bytes, bytes]:
         """Return the parent keys that need a check, with their places.
 
         A row that the transaction has written or locked needs none, because no other can remove it or lock it FOR
@@ -254,7 +252,7 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[bytes]:
     """Return the parents that the end of the statement will check for these new rows."""
     parents: list[bytes] = []
-    if x.env.is_replica or not isinstance(x.txn, Transaction):
+    if x.env.is_replica or x.txn is None:
         return parents
     for desc in table.foreign_keys:
         is_checked = desc.id not in table.disabled_key_ids and not x.deferred.is_deferred(
@@ -272,12 +270,12 @@ def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[by
 def _leased_parents(reference: Reference, x: ExecContext) -> ReadView | None:
     """Return the view in which the parents can be read without locks, if they are in a reference table."""
     table = reference.parent.table
-    if not table.is_reference or not isinstance(x.txn, Transaction):
+    if not table.is_reference or x.txn is None:
         return None
     return x.work.block.reference_view(table, x.txn)
 
 
-async def _doubtful_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes]:
+async def _doubtful_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes]:
     """Try to lock and find the parents in one round, and return those that this has not shown to exist."""
     deleted = txn.buffered(list(places))
     keys = [key for key, place in places.items() if key == place and key not in deleted]
@@ -285,7 +283,7 @@ async def _doubtful_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[b
     return {key: place for key, place in places.items() if key not in present}
 
 
-async def _read_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes | None]:
+async def _read_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes | None]:
     """Lock the existence keys of referenced keys shared, and then read the parents without locking them.
 
     `places` maps each referenced key to the key under which it is stored. The parents can then be updated, but not
@@ -295,7 +293,7 @@ async def _read_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes
     now = txn.unlocked_view()
     parents = dict(zip(places, await now.get(list(places.values())), strict=True))
     if now.timestamp is not None:
-        full_txn(txn).follow(now.timestamp)
+        txn.follow(now.timestamp)
     if None in parents.values() and not txn.no_wound:
         missing_keys = [key for key, value in parents.items() if value is None]
         values = await _read_missing([places[key] for key in missing_keys], txn)
@@ -321,7 +319,7 @@ async def _read_unknown_parents(places: dict[bytes, bytes], x: ExecContext) -> d
     return parents
 
 
-async def _read_missing(places: list[bytes], txn: PointTxn) -> list[bytes | None]:
+async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
     """Read missing parents again under a lock. A transaction that catches the error has observed their absence, so
     that counts as a read (rule K8).
     """

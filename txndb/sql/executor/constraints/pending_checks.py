@@ -21,7 +21,6 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.triggers import fire_deferred
 from txndb.sql.executor.writes.writer import in_turns, read_index_values, txn_of, unique_violation
 from txndb.txn.api import Lock
@@ -38,7 +37,7 @@ async def check_unique(codec: TableCodec, index: IndexCodec, rows: Rows, x: Exec
     if index.index.operators:
         await Exclusion(codec, index).check(rows, x)
         return
-    txn = full_txn(txn_of(x))
+    txn = txn_of(x)
     async for piece in in_turns(len(rows)):
         for i in piece:
             if index.nulls_distinct and None in [rows[i][p] for p in index.columns]:

@@ -25,7 +25,6 @@ from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.statement_snapshot import hiding_writes
 from txndb.sql.plan.physical import InsertPlan, ModifyPlan, UpdatePlan
-from txndb.txn.coordinator import Transaction
 
 WRITTEN_ROWS_MAX = 1024
 """The most rows that are checked and written together, between two turns of the event loop."""
@@ -35,7 +34,7 @@ class ModifyTable:
     """A compiled DML statement. Running it returns the number of affected rows and the rows of RETURNING."""
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
-        self._dml = dml = CompiledDml(builder, plan)
+        self.dml = dml = CompiledDml(builder, plan)
         self.target = dml.target
         self._published = dml.target.writer.published
         self.row_at_a_time = row_at_a_time
@@ -48,20 +47,20 @@ class ModifyTable:
             self.input = builder.root(source, keys_of)
         self._may_restart = builder.claims_rows
         self._streams = self.input.streams
-        self._joined = source.width > dml.width
-        self._in_place = (
+        self.is_joined = source.width > dml.width
+        self.in_place = (
             isinstance(plan, UpdatePlan)
             and dml.router is None
             and not self.target.is_indexed(dml.assigned | {position for position, _ in plan.generated})
         )
 
     def new_result(self, x: ExecContext) -> DmlResult:
-        return DmlResult(self._dml, x)
+        return DmlResult(self.dml, x)
 
     async def run(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         """Run the statement over all rows of its input."""
         if self._published is not None:
-            for event in self._dml.events:
+            for event in self.dml.events:
                 self._published.check_identity(event)
         if self.row_at_a_time:
             state = self._begin(x)
@@ -72,8 +71,8 @@ class ModifyTable:
                 async for rows in self._input_batches(x):
                     await state.modify_rows(rows)
             return state.finish()
-        result = DmlResult(self._dml, x)
-        if self._streams and isinstance(x.txn, Transaction):
+        result = DmlResult(self.dml, x)
+        if self._streams:
             with hiding_writes(x):
                 async for rows in self._input_batches(x):
                     await self.write(rows, x, result)
@@ -94,7 +93,7 @@ class ModifyTable:
 
     async def write(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Insert, update or delete the rows of a batch of the input."""
-        dml = self._dml
+        dml = self.dml
         for first in range(0, len(rows), WRITTEN_ROWS_MAX):
             if first or result.count:
                 await asyncio.sleep(0)
@@ -103,7 +102,7 @@ class ModifyTable:
                 result.add(await self.target.upsert(piece, x, dml.conflict, result.handled_keys))
             elif self._is_insert:
                 result.add(await self._insert_batch(piece, x))
-            elif dml.router is not None or self._joined:
+            elif dml.router is not None or self.is_joined:
                 await self._modify_matches(piece, x, result)
             else:
                 await self._modify(self.target, piece, piece, x, result)
@@ -117,15 +116,15 @@ class ModifyTable:
         return len(await self._insert_batch(rows, x))
 
     def _insert_batch(self, rows: Rows, x: ExecContext) -> Awaitable[Rows]:
-        router = self._dml.router
+        router = self.dml.router
         if router is None:
             return self.target.insert(rows, x)
-        return router.insert(rows, x, is_returning=self._dml.returning is not None)
+        return router.insert(rows, x, is_returning=self.dml.returning is not None)
 
     async def run_referential_action(self, rows: Rows, x: ExecContext) -> None:
         """Run an UPDATE or DELETE over rows that a foreign key has just read. Triggers run as the table's owner."""
         if not self.row_at_a_time:
-            await self._modify(self.target, rows, rows, x, DmlResult(self._dml, x))
+            await self._modify(self.target, rows, rows, x, DmlResult(self.dml, x))
             return
 
         async def work() -> None:
@@ -144,14 +143,14 @@ class ModifyTable:
             routines.trigger_depth -= 1
 
     def _begin(self, x: ExecContext) -> ModifyState:
-        return ModifyState(self._dml, x, written_rows(x))  # See `Executable.enter`.
+        return ModifyState(self.dml, x, written_rows(x))  # See `Executable.enter`.
 
     async def _modify_matches(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Update or delete rows that come from a join, or from several partitions or child tables, one table at a time.
 
         If a join matches a target row more than once, only the first match counts.
         """
-        dml = self._dml
+        dml = self.dml
         groups: dict[ResultRelation, dict[bytes, tuple[Row, Row]]] = {}
         for row in rows:
             relation, old = dml.locate(row)
@@ -168,7 +167,7 @@ class ModifyTable:
         self, relation: ResultRelation, read: Rows, old: Rows, x: ExecContext, result: DmlResult
     ) -> None:
         """Update or delete the stored rows `old`, which came from the input rows `read`."""
-        dml = self._dml
+        dml = self.dml
         (action,) = dml.actions
         while read:
             if action.event == "DELETE":
@@ -180,8 +179,8 @@ class ModifyTable:
                 )  # It stops early if the new values are wide.
                 if dml.router is not None:
                     new = [relation.updated(o, n, dml.assigned) for o, n in zip(old, new, strict=False)]
-                returned = await relation.update(old[:count], new, x, self._in_place)
-            if dml.returning is not None and (self._joined or dml.router is not None):
+                returned = await relation.update(old[:count], new, x, self.in_place)
+            if dml.returning is not None and (self.is_joined or dml.router is not None):
                 returned = [
                     relation.to_root(n) + r[dml.width :] for n, r in zip(returned, read, strict=False)
                 ]

@@ -11,11 +11,10 @@ from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_assign, row_condition
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import Bindings, ExecContext
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
-from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writes.writer import (
     Constraints,
     RowWriter,
@@ -28,7 +27,7 @@ from txndb.sql.executor.writes.writer import (
     write_row,
 )
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
-from txndb.txn.api import Lock
+from txndb.txn.api import Lock, Txn
 from txndb.txn.buffer.key_set import KeySet
 
 
@@ -51,19 +50,19 @@ class ResultRelation:
         self.writer = RowWriter(
             builder.catalog, self.codec, [position for position, _ in generated], builder.parents_of
         )
-        self._unique = [self.codec.primary] if self.table.has_primary_key else []
-        self._unique += self.writer.unique
-        self._arbiters: list[IndexCodec] = []
+        self.unique = [self.codec.primary] if self.table.has_primary_key else []
+        self.unique += self.writer.unique
+        self.arbiters: list[IndexCodec] = []
         self._exclusions: list[Exclusion] = []
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
             named = plan.conflict.arbiters
-            self._arbiters = [index for index in self._unique if not named or index.id in named]
+            self.arbiters = [index for index in self.unique if not named or index.id in named]
             self._exclusions = [
                 Exclusion(self.codec, index)
                 for index in self.codec.secondary
                 if index.index.operators and (not named or index.id in named)
             ]
-        self._non_arbiters = [index for index in self._unique if index not in self._arbiters]
+        self.non_arbiters = [index for index in self.unique if index not in self.arbiters]
 
     async def from_root(self, rows: Rows, x: ExecContext) -> Rows:
         """Convert new rows from the layout of the table that the statement names."""
@@ -95,7 +94,7 @@ class ResultRelation:
         """Compute the generated columns of one row, and check its constraints."""
         if self.constraints.generate is not None:
             (row,) = await x.call(self.constraints.generate, [row])
-        await self.constraints.test([row], x, event)
+        self.constraints.test([row], x, event)
         return row
 
     async def complete_batch(self, rows: Rows, x: ExecContext) -> tuple[Rows, SqlError | None]:
@@ -106,7 +105,7 @@ class ResultRelation:
         """
         if self.constraints.generate is not None:
             rows = await x.map(self.constraints.generate, rows)
-        bad = None if self.constraints.surely_hold(rows) else await self.constraints.first_violation(rows, x)
+        bad = None if self.constraints.surely_hold(rows) else self.constraints.first_violation(rows, x)
         if bad is None:
             return rows, None
         at, error = bad
@@ -133,7 +132,9 @@ class ResultRelation:
 
     def unique_keys(self, rows: Rows) -> list[bytes]:
         """Return the unique keys that new rows will probably have."""
-        return [key for row in rows for _, key in _keys(row, self._unique) if len(key) <= KEY_BYTES_MAX]
+        return [
+            key for row in rows for _, key in conflict_keys(row, self.unique) if len(key) <= KEY_BYTES_MAX
+        ]
 
     async def lock_new_keys(self, rows: Rows, x: ExecContext, conflict: OnConflict | None) -> None:
         """Lock in advance the unique keys that new rows will probably have.
@@ -141,21 +142,24 @@ class ResultRelation:
         The keys are requested together, which saves a round trip for each row when the rows are then inserted one at a
         time.
         """
-        if len(rows) > 1 and self._unique:
+        if len(rows) > 1 and self.unique:
             async for piece in in_turns(len(rows)):
-                await self._lock_unique_keys(
-                    rows[piece.start : piece.stop], self._unique, txn_of(x), conflict
-                )
+                await self._lock_unique_keys(rows[piece.start : piece.stop], self.unique, txn_of(x), conflict)
 
     async def _lock_unique_keys(
-        self, rows: Rows, indexes: Sequence[IndexCodec], txn: PointTxn, conflict: OnConflict | None
+        self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn, conflict: OnConflict | None
     ) -> dict[bytes, bytes | None]:
         """Lock and read the keys of new rows in unique indexes.
 
         UPDATE and DELETE lock a row before its index entries, but ON CONFLICT DO UPDATE finds the row through an entry.
         At READ COMMITTED it therefore releases the entries while it waits for the row, or the two would deadlock.
         """
-        keys = {key: index for row in rows for index, key in _keys(row, indexes) if len(key) <= KEY_BYTES_MAX}
+        keys = {
+            key: index
+            for row in rows
+            for index, key in conflict_keys(row, indexes)
+            if len(key) <= KEY_BYTES_MAX
+        }
         while True:
             mark = txn.lock_mark() if conflict is not None and conflict.updates and txn.no_wound else None
             values = dict(zip(keys, await txn.get(list(keys), Lock.EXCLUSIVE), strict=True))
@@ -164,24 +168,24 @@ class ResultRelation:
             row_keys = [
                 self.codec.row_key(index, entry)
                 for key, index in keys.items()
-                if (entry := values[key]) is not None and not index.primary and index in self._arbiters
+                if (entry := values[key]) is not None and not index.primary and index in self.arbiters
             ]
             if not row_keys or await txn.try_lock(row_keys):
                 return values
-            await full_txn(txn).downgrade_locks(mark)
+            await txn.downgrade_locks(mark)
             await txn.lock(row_keys)
 
-    async def find_conflict(self, row: Row, txn: PointTxn, conflict: OnConflict) -> Row | None:
+    async def find_conflict(self, row: Row, txn: Txn, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
         locks that row, and gets `row` in its place."""
-        locked = await self._lock_unique_keys([row], self._arbiters, txn, conflict)
+        locked = await self._lock_unique_keys([row], self.arbiters, txn, conflict)
         return await self._find_locked_conflict(row, txn, conflict, locked)
 
     async def _find_locked_conflict(
-        self, row: Row, txn: PointTxn, conflict: OnConflict, locked: dict[bytes, bytes | None]
+        self, row: Row, txn: Txn, conflict: OnConflict, locked: dict[bytes, bytes | None]
     ) -> Row | None:
         """Like `find_conflict`, after the row's keys were locked and read into `locked`."""
-        for index, key in _keys(row, self._arbiters):
+        for index, key in conflict_keys(row, self.arbiters):
             value = _current_value(key, txn, locked)
             if value is None:
                 continue
@@ -193,7 +197,7 @@ class ResultRelation:
                     raise InternalError(f"index {index.index.name} has an entry that points to a missing row")
             return self.codec.decode(value)
         for exclusion in self._exclusions:
-            if await exclusion.refuses(row, full_txn(txn)):
+            if await exclusion.refuses(row, txn):
                 return row  # Only DO NOTHING has such arbiters.
         return None
 
@@ -206,12 +210,12 @@ class ResultRelation:
         rows, error = await self.complete_batch(rows, x)
         txn = txn_of(x)
         codec = self.codec
-        locked = await self._lock_unique_keys(rows, self._unique, txn, conflict)
+        locked = await self._lock_unique_keys(rows, self.unique, txn, conflict)
         changes: list[tuple[Row | None, Row]] = []
         for row in rows:
             existing = await self._find_locked_conflict(row, txn, conflict, locked)
             if existing is None:
-                for index, key in _keys(row, self._non_arbiters):
+                for index, key in conflict_keys(row, self.non_arbiters):
                     if _current_value(key, txn, locked) is not None:
                         raise unique_violation(codec, index.index, row, x.env)
                 write_row(codec, txn, row)
@@ -246,12 +250,12 @@ def _is_insert(change: tuple[Row | None, Row]) -> bool:
     return change[0] is None
 
 
-def _current_value(key: bytes, txn: PointTxn, locked: dict[bytes, bytes | None]) -> bytes | None:
+def _current_value(key: bytes, txn: Txn, locked: dict[bytes, bytes | None]) -> bytes | None:
     """Return the value of a key that was locked and read earlier, which only this transaction can have changed."""
     return txn.buffered((key,)).get(key, locked.get(key))
 
 
-def _keys(row: Row, indexes: Sequence[IndexCodec]) -> list[tuple[IndexCodec, bytes]]:
+def conflict_keys(row: Row, indexes: Sequence[IndexCodec]) -> list[tuple[IndexCodec, bytes]]:
     """Return (index, key) for each of these unique indexes in which the row could conflict with another row."""
     return [(index, index.unique_key(row)) for index in indexes if index.primary or index.is_alone(row)]
 
@@ -268,7 +272,7 @@ class OnConflict:
         if clause.condition is not None:
             self._applies = row_condition(Codegen(clause.layout, params), (clause.condition,))
 
-    def resolve(self, existing: Row, proposed: Row, is_own: bool, x: ExecContext) -> Row | None:
+    def resolve(self, existing: Row, proposed: Row, is_own: bool, x: Bindings) -> Row | None:
         """Return the row that replaces `existing`, or None to leave it unchanged.
 
         `is_own` says that this statement already wrote `existing`, which makes DO UPDATE raise 21000.

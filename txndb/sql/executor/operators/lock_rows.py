@@ -27,7 +27,6 @@ from txndb.sql.executor.read_committed import RestartStatementError, read_commit
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import table_codec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.logical import LockTarget
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Claim, Lock, Txn
@@ -97,7 +96,7 @@ class LockRows(Operator):
         if x.txn is None:
             raise InternalError("cannot lock rows outside a read-write transaction")
         targets = self._to_claim(x)
-        return self._locked_batches(x, full_txn(x.txn), targets) if targets else self.input.batches(x)
+        return self._locked_batches(x, x.txn, targets) if targets else self.input.batches(x)
 
     async def _locked_batches(
         self, x: ExecContext, txn: Txn, targets: list[LockedTable]

@@ -22,15 +22,10 @@ class LockedPoint(Operator):
     def collect(self, x: ExecContext) -> Coroutine[Any, Any, Rows]:
         return self._read_committed(x, x.view) if type(x.view) is StatementView else self.scan.collect(x)
 
-    def key(self, x: ExecContext) -> bytes | None:
-        """Return the key of the row, or None if no row can match."""
-        key: bytes | None = self.scan.bounds.key((), x.params, x.env)
-        return key
-
     async def _read_committed(self, x: ExecContext, view: StatementView) -> Rows:
         scan = self.scan
         x.env.scans[scan.bounds.target] += 1
-        key = self.key(x)
+        key = scan.bounds.key((), x.params, x.env)
         if key is None:
             return []
         program = b"" if self.program is None else self.program(x.params, x.env)

@@ -29,7 +29,6 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.reads.multispan import one_by_one
@@ -106,7 +105,7 @@ class ScanLocking:
         """The statement's context with the view for this scan."""
         locks_itself = self.policy == "BLOCK" or (self.policy == "NOWAIT" and not read_committed_view(x.view))
         if x.txn is not None and locks_itself:
-            return x.with_view(_LockingView(self, x.view, full_txn(x.txn)))
+            return x.with_view(_LockingView(self, x.view, x.txn))
         if x.unlocked is None:
             raise InternalError("a locking scan has no LockRows operator above it to lock its rows")
         return x.with_view(x.unlocked)

@@ -22,7 +22,7 @@ from txndb.releases.versions import Since
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.codegen import Batch, Row
-from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, ExecContext
+from txndb.sql.executor.context import PAUSE_ROWS, REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound, skipping
 from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
 from txndb.sql.executor.scans.bounds import BoundsCode
@@ -83,11 +83,11 @@ class Fetcher:
             if rows := self.kept(x, (await self.get(x, piece))[1]):
                 yield rows
 
-    def kept(self, x: ExecContext, rows: Rows) -> Rows:
+    def kept(self, x: Bindings, rows: Rows) -> Rows:
         """Return the rows that pass the filter."""
         return self.keep(rows, x.params, x.env) if rows and self.keep is not None else rows
 
-    def page(self, x: ExecContext, page: bytes) -> Rows:
+    def page(self, x: Bindings, page: bytes) -> Rows:
         """Decode a page of concatenated rows, and filter them."""
         return self.kept(x, self.decode_page(page))
 
@@ -167,7 +167,7 @@ class SpanScan(Operator):
         """
         return self.entries.keep is not None or (self.table is not None and self.table.keep is not None)
 
-    def wanted(self, x: ExecContext) -> int | None:
+    def wanted(self, x: Bindings) -> int | None:
         """Return the number of rows needed, or None for all."""
         sums = (None,) if self.limit is None else self.limit((), x.params, x.env)
         return None if None in sums else sum(check_bound(value, "LIMIT") or 0 for value in sums)
@@ -301,7 +301,7 @@ class SpanScan(Operator):
         """Yield up to `limit` stored entries of each span."""
         return scan_spans(x, spans, self.options(x, limit))
 
-    def options(self, x: ExecContext, limit: int) -> ScanOptions:
+    def options(self, x: Bindings, limit: int) -> ScanOptions:
         """Return the options of a request for up to `limit` entries of each span."""
         program = b"" if self.program is None else self.program(x.params, x.env)
         return ScanOptions(self.entries.lock, limit, self.reverse, program)

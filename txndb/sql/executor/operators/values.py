@@ -15,6 +15,8 @@ from txndb.sql.plan.expr import OUTER_PARAM, Const, Expr, Param
 from txndb.sql.types import EvalContext
 
 PICKED_CELLS_MIN: Final = 32
+FEW_ROWS: Final = 32
+"""A VALUES list of at most this many rows needs no yield points, and may run by key."""
 
 Rows = list[tuple[Datum, ...]]
 Make = Callable[[Any, Sequence[Datum], EvalContext], Rows]

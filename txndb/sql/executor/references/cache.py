@@ -102,6 +102,14 @@ class ReferenceCache:
             return await self._load(table.id, copy, span, stored())
         return index
 
+    def loaded_copy(self, table: TableDesc, span: Span) -> IndexCopy | None:
+        """Like `copy_of`, but return None instead of loading the index."""
+        copy = self._tables.get(table.id)
+        if copy is None or copy.version != table.reference_version:
+            return None
+        copy.used_us = self._monotonic_us()
+        return copy.indexes.get(span)
+
     def _replace(self, table: TableDesc, now_us: int) -> _TableCopy | None:
         """Begin an empty copy of a table in place of any older one, unless there is no room even for that."""
         self._evict(table.id)

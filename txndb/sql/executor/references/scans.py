@@ -10,9 +10,9 @@ class UnderCatalogLease:
     """Takes the place of `ScanLocking` for a scan of a reference table that has no locking clause."""
 
     def __init__(self, table: TableDesc) -> None:
-        self._table = table
+        self.table = table
 
     def context(self, x: ExecContext) -> ExecContext:
         """Return the statement's context with the view for this scan."""
-        view = x.work.block.reference_view(self._table, x.view)
+        view = x.work.block.reference_view(self.table, x.view)
         return x if view is None else x.with_view(view)

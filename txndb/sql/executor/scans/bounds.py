@@ -20,7 +20,7 @@ from typing import Final
 from txndb.encoding.keys import Encoder, bucket_of, decode_element, group_bucket, key_encoder, prefix_end
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
-from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
+from txndb.sql.executor.context import REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.table import IndexCodec
 from txndb.sql.plan.physical import OPEN_BOUND, IndexScan, KeyPartKind
 from txndb.sql.types import EvalContext
@@ -78,13 +78,13 @@ class BoundsCode:
         values = self.values(row, p, ctx)
         return None if None in values else self.encode(values)
 
-    def keys(self, row: Row, x: ExecContext, reverse: bool = False) -> Iterator[list[bytes]]:
+    def keys(self, row: Row, x: Bindings, reverse: bool = False) -> Iterator[list[bytes]]:
         """Yield the keys of a point read in index order, a few at a time."""
         keys = self._prefixes(self._choices(self.values(row, x.params, x.env)), reverse)
         while some := list(islice(keys, LISTED_MAX)):
             yield some
 
-    def listed(self, row: Row, x: ExecContext) -> list[Span] | None:
+    def listed(self, row: Row, x: Bindings) -> list[Span] | None:
         """Return all spans in key order, or None if they are too many or depend on the data."""
         if self.skips:
             return None

@@ -37,15 +37,20 @@ class SequenceState:
         """
         self._replayed = 0
 
-    def record(self) -> None:
-        """Start recording the sequence values that are drawn, for reuse by a retry. Do nothing if already recording."""
-        if self._drawn is None:
-            self._drawn = []
-            self._replayed = 0
+    def record(self) -> int | None:
+        """Start recording the sequence values that are drawn, for reuse by a retry.
 
-    def rewind(self) -> None:
-        """Make the next calls return the recorded sequence values again, in the same order."""
+        If they are being recorded already, return how many have been drawn.
+        """
+        if self._drawn is not None:
+            return self._replayed
+        self._drawn = []
         self._replayed = 0
+        return None
+
+    def rewind(self, position: int = 0) -> None:
+        """Make the next calls return the recorded sequence values from `position` on again, in the same order."""
+        self._replayed = position
 
     def stop_recording(self) -> None:
         self._drawn = None

@@ -13,8 +13,8 @@ from txndb.sql.catalog.publications import identity_columns, publications_of, pu
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.table import TableCodec
-from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.writes import transient_rows
+from txndb.txn.api import Txn
 from txndb.txn.coordinator import Transaction
 
 _VERBS: Final = {"UPDATE": "update", "DELETE": "delete from"}
@@ -39,12 +39,15 @@ class PublishedWrites:
         if (refusal := self._refusals.get(event)) is not None:
             raise sql_error(refusal.code, refusal.message, detail=refusal.detail, hint=refusal.hint)
 
-    def on_written(self, txn: PointTxn, old: Rows, new: Rows) -> None:
+    def refuses(self, event: str) -> bool:
+        """Whether `check_identity` raises an error for this event."""
+        return self._refusals.get(event) is not None
+
+    def on_written(self, txn: Txn, old: Rows, new: Rows) -> None:
         """Handle inserted rows (`old` is empty), deleted rows (`new` is empty) or updated rows."""
         if old:
             self.check_identity("UPDATE" if new else "DELETE")
-        if not isinstance(txn, Transaction):
-            return  # A statement batch writes each published row only once (rule X10).
+        assert isinstance(txn, Transaction)
         if old and new:
             transient_rows.note_updated(txn, self._codec, old, new)
         elif new:

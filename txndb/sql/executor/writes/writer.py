@@ -17,8 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
-from itertools import groupby
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from operator import is_not, itemgetter
 
 from txndb.errors import InternalError, SqlError, sql_error
@@ -30,17 +29,27 @@ from txndb.sql.binder.modify.fk_relations import keyed_columns, tested_columns
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, Rows, batch_assign
-from txndb.sql.executor.context import ExecContext, RowChanges
+from txndb.sql.executor.context import Bindings, ExecContext, RowChanges, SessionTransaction, StatementState
 from txndb.sql.executor.spill.sizes import BATCH_BYTES
-from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.executor.transactions import PointTxn
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.executor.writes.entries import (
+    KeyMoves,
+    Write,
+    changes_primary_key,
+    derived_writes,
+    key_moves,
+    keys_freed_by_delete,
+    replace_row,
+    row_writes,
+    unique_entry_keys,
+    with_index_values,
+)
 from txndb.sql.executor.writes.published_writes import published_writes
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.sql.types.context import EvalContext
-from txndb.txn.api import Lock, ReadView, existence_key_of
+from txndb.txn.api import Lock, ReadView, Txn
 
-Write = tuple[bytes, bytes]
 ParentsOf = Callable[[TableDesc, Rows, ExecContext], list[bytes]]
 
 PREFETCHED_ROWS_MAX = 128
@@ -63,7 +72,7 @@ def size_check(key: bytes, value: bytes) -> None:
         )
 
 
-def put_checked(txn: PointTxn, writes: dict[bytes, bytes]) -> None:
+def put_checked(txn: Txn, writes: dict[bytes, bytes]) -> None:
     """Buffer rows and index entries, or raise 54000 if one is too large."""
     if writes and (max(map(len, writes)) > KEY_BYTES_MAX or max(map(len, writes.values())) > ROW_BYTES_MAX):
         for key, value in writes.items():
@@ -111,36 +120,39 @@ class Constraints:
                 return False
         return True
 
-    async def first_violation(
-        self, rows: Rows, x: ExecContext, event: str = ""
-    ) -> tuple[int, SqlError] | None:
+    def first_violation(self, rows: Rows, x: ExecContext, event: str = "") -> tuple[int, SqlError] | None:
         """Return the index and the error of the first row that violates a constraint, or None."""
         try:
-            await self._test(rows, x, event)
+            self._test(rows, x, event)
         except SqlError as error:
             for i in range(len(rows) - 1):
                 try:
-                    await self._test(rows[i : i + 1], x, event)
+                    self._test(rows[i : i + 1], x, event)
                 except SqlError as own:
                     return i, own
             return len(rows) - 1, error
         return None
 
-    async def test(self, rows: Rows, x: ExecContext, event: str = "") -> None:
+    def test(self, rows: Rows, x: ExecContext, event: str = "") -> None:
         """Raise the error of the first row that violates a constraint."""
-        found = await self.first_violation(rows, x, event)
+        found = self.first_violation(rows, x, event)
         if found is not None:
             raise found[1]
 
-    async def _test(self, rows: Rows, x: ExecContext, event: str) -> None:
+    def _test(self, rows: Rows, x: ExecContext, event: str) -> None:
+        x.work.rows += len(rows) * (len(self.checks) + bool(self._policies))
+        self.check(rows, x, event)
+
+    def check(self, rows: Rows, x: Bindings, event: str = "") -> None:
+        """Raise the error of some row that violates a constraint."""
         if self._policies:
-            await x.call(self._policies[event], rows)
+            self._policies[event](rows, x.params, x.env)
         for position, name in self.not_null:
             for row in rows:
                 if row[position] is None:
                     raise self._null(row, name, x.env)
         for name, violating in self.checks:
-            bad = await x.call(violating, rows)
+            bad = violating(rows, x.params, x.env)
             if bad:
                 what = "partition constraint" if name == PARTITION_CHECK else f'check constraint "{name}"'
                 table = self.codec.table.name
@@ -254,19 +266,27 @@ class RowWriter:
         self._has_after_checks = has_after_checks(catalog, codec.table)
         self._checked_columns = _checked_columns(codec.table) if self._has_after_checks else (set(), set())
 
+    def report(
+        self, block: SessionTransaction, txn: Txn, work: StatementState | None, old: Rows, new: Rows
+    ) -> None:
+        """Count written rows, and report them to publications and to the statements that `work` runs within."""
+        table = self.codec.table
+        block.count_rows(table.id, len(old), len(new))
+        if table.is_reference and (old or new):
+            block.note_reference_write(table)
+        if self.published is not None:
+            self.published.on_written(txn, old, new)
+        if work is not None:
+            for watcher in work.watchers:
+                watcher.note(self.codec, old, new, work)
+
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows, below: int = 0) -> None:
-        """Count written rows, report them to publications and running statements, and queue their checks.
+        """Report written rows, and queue their checks.
 
         `new` is empty for a delete, and `old` for an insert. For an update the lists are parallel. `below` is the
         field of `RowChanges`.
         """
-        x.work.block.count_rows(self.codec.table.id, len(old), len(new))
-        if self.codec.table.is_reference and (old or new):
-            x.work.block.note_reference_write(self.codec.table)
-        if self.published is not None:
-            self.published.on_written(txn_of(x), old, new)
-        for watcher in x.work.watchers:
-            watcher.note(self.codec, old, new, x.work)
+        self.report(x.work.block, txn_of(x), x.work, old, new)
         if self._has_after_checks and (new or (old and self.is_referenced)):
             if not (old and new) or self._needs_check(old, new):
                 x.check_queue().append(
@@ -301,10 +321,10 @@ class RowWriter:
         if codec.derived:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
-                    put_checked(txn, dict(_derived_writes(codec, rows[i])))
+                    put_checked(txn, dict(derived_writes(codec, rows[i])))
         self.queue_after_checks(x, [], rows)
 
-    async def _put_rows(self, txn: PointTxn, rows: Rows, keys: list[bytes]) -> None:
+    async def _put_rows(self, txn: Txn, rows: Rows, keys: list[bytes]) -> None:
         """Encode and buffer rows. They may all share one large value, so their encoded size is watched."""
         encode = self.codec.encode
         writes: dict[bytes, bytes] = {}
@@ -320,12 +340,15 @@ class RowWriter:
                 await asyncio.sleep(0)
         put_checked(txn, writes)
 
+    def claimed_keys(self, rows: Rows, row_keys: list[bytes]) -> list[bytes]:
+        """Return the keys that must be absent before these rows are inserted."""
+        keys = row_keys if self.codec.table.has_primary_key else []
+        return keys + unique_entry_keys(self.unique, rows) if self.unique else keys
+
     async def _check_absent(self, x: ExecContext, rows: Rows, row_keys: list[bytes]) -> None:
         """Lock all unique keys of new rows with one get. Raise 23505 for a key that exists or occurs twice."""
         has_primary_key = self.codec.table.has_primary_key
-        keys = row_keys if has_primary_key else []
-        if self.unique:
-            keys = keys + _unique_entry_keys(self.unique, rows)
+        keys = self.claimed_keys(rows, row_keys)
         if not keys:
             return
         txn = txn_of(x)
@@ -359,18 +382,22 @@ class RowWriter:
             await replace_rows(self.codec, x, old, new)
         self.queue_after_checks(x, old, new)
 
-    async def with_index_values(self, txn: PointTxn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
+    async def with_index_values(self, txn: Txn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
         """Complete both versions of updated rows with the stored values of index expressions."""
         old = await read_index_values(self.codec, txn, old)
         if self._unchanged:
             new = list(new)
             async for piece in in_turns(len(new)):
                 for i in piece:
-                    cells = list(new[i])
-                    for position in self._unchanged:
-                        cells[position] = old[i][position]
-                    new[i] = tuple(cells)
+                    new[i] = self.with_unchanged_values(old[i], new[i])
         return old, new
+
+    def with_unchanged_values(self, old: Row, new: Row) -> Row:
+        """Return an updated row with the old values of the index expressions that were not computed again."""
+        cells = list(new)
+        for position in self._unchanged:
+            cells[position] = old[position]
+        return tuple(cells)
 
     async def delete(self, rows: Rows, x: ExecContext, *, below: int = 0) -> None:
         """Delete rows and their index entries. A row that moves to another partition gives `RowChanges.below`."""
@@ -385,27 +412,11 @@ class RowWriter:
         if codec.derived:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
-                    txn.put_all({key: None for key, _ in _derived_writes(codec, rows[i])})
+                    txn.put_all({key: None for key, _ in derived_writes(codec, rows[i])})
         self.queue_after_checks(x, rows, [], below)
 
 
-def _unique_entry_keys(indexes: Iterable[IndexCodec], rows: Rows) -> list[bytes]:
-    """Return the keys that these rows claim in those of the secondary indexes that are unique."""
-    keys: list[bytes] = []
-    for index in indexes:
-        if index.unique:
-            keys += index.unique_keys(
-                rows if index.are_all_alone(rows) else list(filter(index.is_alone, rows))
-            )
-    return keys
-
-
-def keys_freed_by_delete(codec: TableCodec, rows: Rows, row_keys: list[bytes]) -> list[bytes]:
-    """Return what a delete locks besides the rows: their existence keys and their unique index entries."""
-    return [*map(existence_key_of, row_keys), *_unique_entry_keys(codec.secondary, rows)]
-
-
-def txn_of(x: ExecContext) -> PointTxn:
+def txn_of(x: ExecContext) -> Txn:
     """Return the statement's read-write transaction."""
     if x.txn is None:
         raise InternalError("cannot change data outside a read-write transaction")
@@ -413,7 +424,7 @@ def txn_of(x: ExecContext) -> PointTxn:
 
 
 async def read_index_values(
-    codec: TableCodec, view: ReadView | PointTxn, rows: Rows, lock: Lock = Lock.EXCLUSIVE
+    codec: TableCodec, view: ReadView, rows: Rows, lock: Lock = Lock.EXCLUSIVE
 ) -> Rows:
     """Return the rows with their virtual columns filled in, from the values stored for each expression index.
 
@@ -425,31 +436,13 @@ async def read_index_values(
     made: Rows = []
     async for piece in in_turns(len(rows)):
         found = iter(await view.get([index.key(rows[i]) for i in piece for index in indexes], lock))
-        for i in piece:
-            cells = list(rows[i])
-            for index in indexes:
-                if (stored := next(found)) is not None:
-                    index.fill(cells, stored)
-            made.append(tuple(cells))
+        made += [with_index_values(codec, rows[i], found) for i in piece]
     return made
 
 
-def row_writes(codec: TableCodec, row: Row) -> list[Write]:
-    """Return the writes that store a row: the row itself, then its index entries."""
-    return [
-        (codec.key_of(row), codec.encode(row)),
-        *(codec.entry(c, row) for c in codec.secondary if c.holds(row)),
-        *_derived_writes(codec, row),
-    ]
-
-
-def write_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
+def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
     """Put a row and its index entries."""
     put_checked(txn, dict(row_writes(codec, row)))
-
-
-def _derived_writes(codec: TableCodec, row: Row) -> list[Write]:
-    return [pair for derived in codec.derived for pair in derived.keys(row).items()]
 
 
 def _at_once(codec: TableCodec) -> int:
@@ -476,7 +469,7 @@ async def replace_rows(codec: TableCodec, x: ExecContext, old: Rows, new: Rows) 
         for i in piece:
             deletes: list[bytes] = []
             puts: list[Write] = []
-            _replace(codec, old[i], new[i], i in moved, deletes, puts)
+            replace_row(codec, old[i], new[i], i in moved, deletes, puts)
             for key in deletes:
                 txn.delete(key)
             for key, value in puts:
@@ -485,54 +478,11 @@ async def replace_rows(codec: TableCodec, x: ExecContext, old: Rows, new: Rows) 
                 txn.put(key, value)
 
 
-def _replace(
-    codec: TableCodec, before: Row, after: Row, moved: bool, deletes: list[bytes], puts: list[Write]
-) -> None:
-    """Append the writes for the change of one row to `deletes` and `puts`."""
-    if moved:
-        deletes.append(codec.key_of(before))
-    puts.append((codec.key_of(after), codec.encode(after)))
-    for index in codec.secondary:
-        if _untouched(before, after, index.written):
-            continue
-        if index.where >= 0 and not (index.holds(before) and index.holds(after)):
-            if index.holds(before):
-                deletes.append(codec.entry(index, before)[0])
-            elif index.holds(after):
-                puts.append(codec.entry(index, after))
-            continue
-        had = codec.entry(index, before)
-        entry = codec.entry(index, after)
-        if had == entry:
-            continue
-        if had[0] != entry[0]:
-            deletes.append(had[0])
-        puts.append(entry)
-    for derived in codec.derived:
-        if not _untouched(before, after, derived.written):
-            old = derived.keys(before)
-            new = derived.keys(after)
-            deletes += [key for key in old if key not in new]
-            puts += [pair for pair in new.items() if old.get(pair[0]) != pair[1]]
-
-
-def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:
-    """Whether both rows hold the same objects in these columns. That proves them unchanged without encoding them."""
-    for p in positions:  # noqa: SIM110 - a generator would cost more than the comparison
-        if before[p] is not after[p]:
-            return False
-    return True
-
-
 async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
     """Return the list positions of the updated rows whose primary key changes."""
-    primary = codec.table.primary.columns
-    key_of = codec.key_of
     moved: set[int] = set()
     async for piece in in_turns(len(new)):
-        moved.update(
-            i for i in piece if not _untouched(old[i], new[i], primary) and key_of(old[i]) != key_of(new[i])
-        )
+        moved.update(i for i in piece if changes_primary_key(codec, old[i], new[i]))
     return moved
 
 
@@ -547,42 +497,28 @@ async def _check_moves(codec: TableCodec, x: ExecContext, old: Rows, new: Rows, 
     As in PostgreSQL, rows are checked one by one, and a key is free only once its row has been updated. So `SET id =
     id + 1` fails for some orders of rows, although the final keys would be unique.
     """
-    unique = [index for index in codec.secondary if index.unique]
-    if not (moved or unique):
+    if not (moved or any(index.unique for index in codec.secondary)):
         return
-    steps: list[tuple[bytes, bytes | None, int, IndexCodec]] = []
+    moves: dict[int, KeyMoves] = {}
     async for piece in in_turns(len(new)):
         for i in piece:
-            before = old[i]
-            after = new[i]
-            if i in moved:
-                steps.append((codec.key_of(before), codec.key_of(after), i, codec.primary))
-            for index in unique:
-                if _untouched(before, after, index.keyed):
-                    continue
-                had = codec.entry(index, before)[0]
-                key = codec.entry(index, after)[0]
-                if had != key:
-                    wanted = key if index.is_alone(after) else None
-                    steps.append((had, wanted, i, index))
-    # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
-    existence_keys = [existence_key_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
-    freed = [had for had, _, i, index in steps if not index.primary and index.is_alone(old[i])]
-    keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
+            if (row_moves := key_moves(codec, old[i], new[i], is_moved=i in moved)) is not None:
+                moves[i] = row_moves
+    locked = [key for row_moves in moves.values() for key in row_moves.existence_keys]
+    locked += [key for row_moves in moves.values() for key in row_moves.freed_entries]
+    keys = [key for row_moves in moves.values() for key in row_moves.wanted]
     txn = txn_of(x)
     if keys and len(new) <= PREFETCHED_ROWS_MAX:
-        await txn.prefetch(existence_keys + freed + keys)
-    await txn.lock(existence_keys + freed)
+        await txn.prefetch(locked + keys)
+    await txn.lock(locked)
     if not keys:
         return
     taken = {
         k for k, value in zip(keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True) if value is not None
     }
-    for _, turn in groupby(steps, key=lambda step: step[2]):
-        row_steps = list(turn)
-        taken.difference_update(had for had, _, _, _ in row_steps)
-        for _, wanted, i, index in row_steps:
-            if wanted is not None:
-                if wanted in taken:
-                    raise unique_violation(codec, index.index, new[i], x.env)
-                taken.add(wanted)
+    for i, row_moves in moves.items():
+        taken.difference_update(row_moves.left)
+        for key, index in row_moves.wanted.items():
+            if key in taken:
+                raise unique_violation(codec, index.index, new[i], x.env)
+            taken.add(key)

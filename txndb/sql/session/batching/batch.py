@@ -4,8 +4,8 @@ snapshot.
 The statements run in rounds. Each round collects the keys that they need next and reads them with one request per
 range. The batch commits once, at the end.
 
-In a write batch the statements take effect in the order in which they finish. A statement sees the writes of statements
-that have finished, and starts again if one of them changes a key that it has read.
+In a write batch the statements take effect in the order in which they finish. Each call of a statement's function
+sees the writes of the statements that have finished.
 
 Invariants:
 1. The statements are fixed before the batch takes its timestamp or its first lock (rule B1).
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, Protocol
 
 from txndb.errors import (
@@ -31,7 +31,8 @@ from txndb.errors import (
     TxndbError,
 )
 from txndb.releases.versions import Since
-from txndb.sql.session.batching.statement import BatchedStatement, Values
+from txndb.sql.executor.by_key.access import Outcome
+from txndb.sql.session.batching.statement import BatchedStatement, BatchValues
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.services import SqlServices
@@ -69,6 +70,7 @@ class StatementBatch(ABC):
         self._queue = queue
         self._statements = dict.fromkeys(statements)
         self._block = block
+        self._read = BatchValues()
         self._task = asyncio.current_task()
         self._stopping = False
         self._dissolving = False
@@ -198,17 +200,14 @@ class ReadBatch(StatementBatch):
         super().__init__(queue, statements, Block(queue.services, explicit=False, read_only=True))
 
     async def _execute(self) -> None:
-        waiting = [statement for statement in self._statements if statement.wanted is not None]
-        while waiting:
-            keys = [key for statement in waiting for key in statement.wanted or ()]
-            values = await self._block.view.get(keys) if keys else []
-            end = 0
+        read = self._read
+        waiting = list(self._statements)
+        while waiting := [statement for statement in waiting if statement.wanted is not None]:
+            keys = list({key: None for statement in waiting for key in statement.wanted or ()})
+            read.values.update(zip(keys, await self._block.view.get(keys), strict=True))
+            read.locks.update(dict.fromkeys(keys, Lock.SHARED))
             for statement in waiting:
-                assert statement.wanted is not None
-                start = end
-                end += len(statement.wanted)
-                statement.resume(values[start:end])
-            waiting = [statement for statement in waiting if statement.wanted is not None]
+                statement.call(read)
 
     async def _commit(self) -> None:
         self._block.check_lease()
@@ -230,13 +229,6 @@ class WriteBatch(StatementBatch):
         )
         if queue.busy_key or len(statements) == 1:  # Otherwise one request serves unrelated statements.
             statements[0].context.label_locks(block, statements[0].source.text)
-        self._values: dict[bytes, bytes | None] = {}
-        """The current value of each key that the batch has read, including the writes of its finished statements."""
-        self._locks: dict[bytes, Lock] = {}
-        self._unlocked: dict[BatchedStatement, Values] = {}
-        """The values that each statement read without locks in the last round. They are kept out of `_values`, which
-        all statements share, because they may be outdated.
-        """
         self._assuming_absent: list[BatchedStatement] = []
         """The INSERT statements that did not read their keys, and rely on the commit to check that the keys do not
         exist.
@@ -248,60 +240,42 @@ class WriteBatch(StatementBatch):
 
     async def _execute(self) -> None:
         if key := self._queue.busy_key:
-            (self._values[key],) = await self._txn.get([key], Lock.EXCLUSIVE)
-            self._locks[key] = Lock.EXCLUSIVE
+            (self._read.values[key],) = await self._txn.get([key], Lock.EXCLUSIVE)
+            self._read.locks[key] = Lock.EXCLUSIVE
         waiting = list(self._statements)
         while waiting := [statement for statement in waiting if self._advance(statement)]:
             waiting = await self._read_round(waiting)
         if self._postponed:
             self._requeue_postponed()
 
-    def _repeats_published_row(self, keys: Iterable[bytes]) -> bool:
-        """Whether writing these keys would replace a version that the stream must show (rule X10).
-
-        A statement reads each row exclusively before it writes it, and starts again if that row changes.
-        """
-        return not self._published_keys.isdisjoint(keys)
-
     def _requeue_postponed(self) -> None:
         """Put the postponed statements at the head of the queue, so that newer ones cannot starve them."""
         for statement in self._postponed:
             self._remove(statement)
-            if statement.reads or statement.writes:
-                statement.start()
+            statement.start()
         self._queue.add_first(self._postponed)
 
     def _advance(self, statement: BatchedStatement) -> bool:
         """Run a statement with the values that the batch has read so far. Return whether it needs more keys."""
-        values = self._values
-        locks = self._locks
-        unlocked = self._unlocked.pop(statement, None) if self._unlocked else None
-        if statement.reads and self._has_stale_reads(statement):
-            statement.start()
-            statement.context.join_batch(self._block)
-        elif unlocked is not None:
-            statement.resume(unlocked)
+        locks = self._read.locks
         while (keys := statement.wanted) is not None:
             mode = statement.mode
-            if mode < Lock.SHARED:
-                return True
-            if self._published_keys and mode is Lock.EXCLUSIVE and self._repeats_published_row(keys):
-                self._postponed.append(statement)
-                return False
-            for key in keys:
-                if locks.get(key, 0) < mode and not self._assume_absent(statement, keys):
+            if mode is Lock.KEY_SHARE:
+                if not all(map(self._read.parents.__contains__, keys)):
                     return True
-            key_values = list(map(values.__getitem__, keys))
-            statement.reads.update(zip(keys, key_values, strict=True))
-            statement.resume(key_values)
-        if statement.error is None:
-            self._take_effect(statement)
-        elif statement.must_run_alone:
-            self._send_alone(statement)
+            else:
+                for key in keys:
+                    if locks.get(key, 0) < mode and not self._assume_absent(statement, keys):
+                        return True
+            statement.call(self._read)
+        if (result := statement.result) is None:
+            if statement.must_run_alone:
+                self._send_alone(statement)
+        elif self._published_keys and not self._published_keys.isdisjoint(result.writes):
+            self._postponed.append(statement)  # The stream must show the version that it would replace (X10).
+        else:
+            self._take_effect(statement, result)
         return False
-
-    def _has_stale_reads(self, statement: BatchedStatement) -> bool:
-        return any(self._values[key] is not value for key, value in statement.reads.items())
 
     def _assume_absent(self, statement: BatchedStatement, keys: Sequence[bytes]) -> bool:
         """Try to let a plain INSERT skip reading `keys`, by assuming that they do not exist. Return whether it may.
@@ -314,33 +288,30 @@ class WriteBatch(StatementBatch):
         if executable.read_first_runs:
             executable.read_first_runs -= 1
             return False
-        unknown = [key for key in keys if self._locks.get(key) is not Lock.EXCLUSIVE]
-        if not self._values.keys().isdisjoint(unknown):
+        unknown = [key for key in keys if self._read.locks.get(key) is not Lock.EXCLUSIVE]
+        if not self._read.values.keys().isdisjoint(unknown):
             return False
         self._txn.expect_absent(unknown)
         self._assuming_absent.append(statement)
         for key in unknown:
-            self._values[key] = None
-            self._locks[key] = Lock.EXCLUSIVE
+            self._read.values[key] = None
+            self._read.locks[key] = Lock.EXCLUSIVE
         return True
 
-    def _take_effect(self, statement: BatchedStatement) -> None:
-        txn = self._txn
-        for key, value in statement.writes.items():
-            if value is None:
-                txn.delete(key)
-            else:
-                txn.put(key, value)
-        self._values.update(statement.writes)
-        if prefixes := statement.executable.published_prefixes:
-            self._published_keys.update(key for key in statement.writes if key.startswith(prefixes))
-        for counts in statement.row_counts:
-            self._block.count_rows(*counts)
+    def _take_effect(self, statement: BatchedStatement, result: Outcome) -> None:
+        executable = statement.executable
+        assert executable.by_key is not None and executable.by_key.writer is not None
+        self._txn.put_all(result.writes)
+        self._read.values.update(result.writes)
+        if prefixes := executable.published_prefixes:
+            self._published_keys.update(key for key in result.writes if key.startswith(prefixes))
+        for old, new in result.changes:
+            self._block.count_rows(executable.by_key.writer.codec.table.id, len(old), len(new))
 
     async def _read_round(self, waiting: list[BatchedStatement]) -> list[BatchedStatement]:
         """Read the keys that the statements are waiting for, and return the statements that remain in the batch."""
-        locks = self._locks
-        values = self._values
+        locks = self._read.locks
+        values = self._read.values
         wanted: dict[Lock, dict[bytes, None]] = {}
         for statement in waiting:
             assert statement.wanted is not None
@@ -354,31 +325,17 @@ class WriteBatch(StatementBatch):
                     locks[key] = mode
                 if len(locked_values) < len(keys):
                     busy.update(key for key in keys if key not in locked_values)
-        if (
-            Lock.KEY_SHARE in wanted
-        ):  # No statement removes a referenced key (`by_key`), so stored parents stay.
-            parents = await self._txn.lock_parents(list(wanted[Lock.KEY_SHARE]))
-            for statement in waiting:
-                if statement.mode is Lock.KEY_SHARE:
-                    self._unlocked[statement] = [key for key in statement.wanted or () if key in parents]
-        if Lock.NONE in wanted:
-            await self._read_unlocked(
-                list(wanted[Lock.NONE]), [statement for statement in waiting if not statement.mode]
-            )
+        if parent_keys := list(wanted.get(Lock.KEY_SHARE, ())):
+            present = await self._txn.lock_parents(parent_keys)
+            self._read.parents.update({key: key in present for key in parent_keys})
         return [statement for statement in waiting if self._may_stay(statement, busy)] if busy else waiting
-
-    async def _read_unlocked(self, keys: list[bytes], statements: list[BatchedStatement]) -> None:
-        view = self._txn.unlocked_view(at_once=True)
-        values = dict(zip(keys, await view.get(keys), strict=True))
-        for statement in statements:
-            self._unlocked[statement] = [values[key] for key in statement.wanted or ()]
 
     def _may_stay(self, statement: BatchedStatement, busy: set[bytes]) -> bool:
         """Return whether a statement stays in the batch. It is removed if another transaction holds one of its keys."""
         if statement.mode is Lock.KEY_SHARE:
             return True
         for key in statement.wanted or ():
-            if key in busy and self._locks.get(key, 0) < statement.mode:
+            if key in busy and self._read.locks.get(key, 0) < statement.mode:
                 if self._queue.busy_key or statement.mode is not Lock.EXCLUSIVE:
                     self._send_alone(statement)
                 else:

@@ -46,7 +46,11 @@ def enqueue(services: SqlServices, queues: BatchQueues, statement: BatchedStatem
     """Queue a statement for batching, after `BatchedStatement.start` has run it up to its first read. The first key
     that it needs selects the queue.
     """
-    key = statement.wanted[0] if statement.wanted else next(iter(statement.writes), b"")
+    key = (
+        statement.wanted[0]
+        if statement.wanted
+        else next(iter(statement.result.writes if statement.result else ()), b"")
+    )
     tenant = statement.context.flow.tenant
     writes = not statement.executable.read_only
     if not writes:

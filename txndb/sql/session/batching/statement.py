@@ -1,53 +1,44 @@
 """One statement in a batch of autocommit statements.
 
-The statement runs on the ordinary executor, for which the `BatchedStatement` object stands in as the transaction. It
-has no asyncio task: its coroutine runs until it needs to read keys, and the batch resumes it with their values. Its
-writes stay in its own buffer until it has succeeded, so a statement that fails writes nothing (rule B3).
+The statement is a function by key (`executor.by_key`), for which the `BatchedStatement` object is the access to the
+data. It has no asyncio task. The batch calls the function with the values that it has read, until it needs no others.
+A call that returns has seen one state of the batch, and only then do its writes take effect (rules B2, B3).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Coroutine, Generator, Mapping, Sequence
-from contextlib import suppress
-from types import coroutine
-from typing import Any, Final, ParamSpec, Protocol
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NoReturn, Protocol
 
 from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
-from txndb.sql.bridge import CannotWaitError
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.by_key.access import (
+    REASONS_TO_LEAVE,
+    IndexInfo,
+    LockedRow,
+    NeedsExecutorError,
+    Outcome,
+    Parents,
+    Values,
+    ValuesNeededError,
+)
+from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.operators.base import Rows
-from txndb.sql.large_values import PAUSING, Pausing
-from txndb.sql.session.execution import Execution
+from txndb.sql.session.keyed import without_pauses
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
-from txndb.txn.api import Lock, LockMark, ReadView, existence_key_of
+from txndb.txn.api import Lock, ScanOptions, Span, existence_key_of
+from txndb.txn.buffer.memtable import bytes_of
 
-KEYS_MAX: Final = 128
 WRITE_BYTES_MAX: Final = 64 * 1024
-"""A statement that exceeds either limit runs unbatched, because it would gain nothing and delay the rest of
-its batch.
-"""
-
-Values = list[bytes | None]
-P = ParamSpec("P")
-
-
-def _awaitable(
-    method: Callable[P, Generator[BatchedStatement, Values, Values]],
-) -> Callable[P, Awaitable[Values]]:
-    """Make a generator method awaitable. This wraps `types.coroutine`, because mypy does not match a method with a
-    protocol if that decorator is used directly.
-    """
-    return coroutine(method)
-
-
-class MustRunAloneError(Exception):
-    """The statement needs an operation that batches do not support, so it must run in its own transaction."""
+"""A statement that writes more runs unbatched, because it would gain nothing and delay the rest of its batch."""
+CALLS_MAX: Final = 12
+"""A statement runs unbatched after this many calls of its function, as when each call makes another random key."""
 
 
 class Holder(Protocol):
@@ -66,6 +57,23 @@ class EndCallback(Protocol):
         """`is_final` means that the statement's result or error goes to the client. Otherwise it must run alone."""
 
 
+class BatchValues:
+    """What a batch has read."""
+
+    __slots__ = ("locks", "parents", "values")
+
+    def __init__(self) -> None:
+        self.values: dict[bytes, bytes | None] = {}
+        """The current value of each key, including the writes of the batch's finished statements."""
+        self.locks: dict[bytes, Lock] = {}
+        """The mode in which each key was read. A snapshot's reads count as SHARED."""
+        self.parents: dict[bytes, bool] = {}
+        """For each key that was checked as a parent: whether it is stored, with its existence locked."""
+
+
+_NOTHING_READ: Final = BatchValues()
+
+
 class BatchedStatement:
     """A statement in a batch, with the state of its current execution.
 
@@ -73,29 +81,29 @@ class BatchedStatement:
     """
 
     __slots__ = (
-        "_coroutine",
+        "_calls",
+        "_client_params",
         "_mark",
-        "_params",
-        "_size",
-        "_transactions",
+        "_notice_count",
+        "_read",
         "age",
         "attempts",
         "catalog",
         "context",
+        "env",
         "error",
         "executable",
         "holder",
         "interruption",
         "mode",
+        "new_rows",
         "no_wound",
         "on_end",
+        "params",
         "range_count",
-        "reads",
         "result",
-        "row_counts",
         "source",
         "wanted",
-        "writes",
     )
 
     def __init__(
@@ -107,12 +115,12 @@ class BatchedStatement:
         params: Sequence[Datum],
         on_end: EndCallback,
     ) -> None:
-        self._transactions = transactions
         self.context = context = transactions.context
+        self.env = context.env
         self.catalog = catalog
         self.executable = executable
         self.source = source
-        self._params = params
+        self._client_params = params
         self.on_end = on_end
         self.no_wound = context.reads_committed
         self.holder: Holder | None = None
@@ -125,178 +133,110 @@ class BatchedStatement:
         self.error: Exception | None = None
         self.wanted: Sequence[bytes] | None = None
         self.mode = Lock.NONE
-        """The lock mode for the `wanted` keys. In a statement that writes, NONE means to read the latest values without
-        a lock. KEY_SHARE asks for `Txn.lock_parents`, and is answered with the keys that exist.
-        """
-        self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
-        self._mark = StatementMark(context, is_shortcut=True)
+        """The lock mode for the `wanted` keys. KEY_SHARE asks for `Txn.lock_parents`."""
+        self._calls = 0
+        self._notice_count = len(context.notices)
+        self._mark = StatementMark(context, is_shortcut=True) if executable.plan.has_effects else None
 
     # --- running
 
     def start(self) -> None:
         """Run the statement from its beginning until it needs keys."""
-        context = self.context
-        executable = self.executable
-        if self._coroutine is not None:
+        if self._calls:
             self.undo()
-        self.result: tuple[int, Rows] | None = None
+        self._calls = 0
+        self.result: Outcome | None = None
+        self.new_rows: Rows | None = None
         self.range_count = 0
         """The number of ranges in which it has committed, if its batch tells that."""
         self.error = None
-        self.reads: dict[bytes, bytes | None] = {}
-        self.writes: dict[bytes, bytes | None] = {}
-        self.row_counts: list[tuple[int, int, int]] = []
-        self._size = 0
-        exec_context = context.batch_context(self, self.catalog)
+        self.context.begin_batched_statement(self.catalog)
         try:
-            values = self.source.values(executable, self._params, context.env)
+            self.params = self.source.values(self.executable, self._client_params, self.env)
         except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.wanted = None
             self.error = error
             return
-        execution = Execution(self._transactions, None, executable, exec_context, values)
-        self._coroutine = execution.run(executable.run_without_waiting)
-        self.resume(None)
+        self.call(_NOTHING_READ)
 
-    def resume(self, values: Values | None) -> None:
-        """Continue the statement with the values of the wanted keys."""
-        assert self._coroutine is not None
+    def call(self, read: BatchValues) -> None:
+        """Call the statement's function with the values that its batch has read."""
+        executable = self.executable
+        assert executable.by_key is not None
+        self._read = read
         self.wanted = None
-        token = PAUSING.set(Pausing.REFUSED) if self.executable.handles_large_values else None
+        self._calls += 1
         try:
-            if self._coroutine.send(values) is not self:
-                # The statement has computed for so long that it tried to yield to the event loop.
-                self._coroutine.throw(MustRunAloneError())
-        except StopIteration as end:
-            self.result = end.value
+            if (
+                self._calls > CALLS_MAX or len(self.context.notices) > self._notice_count
+            ):  # It might repeat them.
+                raise NeedsExecutorError
+            if executable.handles_large_values:
+                result = without_pauses(self.context, partial(executable.by_key.run, self))
+            else:
+                result = executable.by_key.run(self)
+            if result.writes and bytes_of(result.writes) > WRITE_BYTES_MAX:
+                raise NeedsExecutorError
+            self.result = result
+        except ValuesNeededError:
+            return
         except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.error = error
-        finally:
-            if token is not None:
-                PAUSING.reset(token)
 
     def undo(self) -> None:
         """Abandon the current execution."""
-        if self.wanted is not None:
-            assert self._coroutine is not None
-            self.wanted = None
-            with suppress(MustRunAloneError):
-                self._coroutine.throw(MustRunAloneError())
-        self._mark.undo_in_memory()
+        self.wanted = None
+        self.context.notices.truncate(self._notice_count)
+        if self._mark is not None:
+            self._mark.undo_in_memory()
 
     @property
     def must_run_alone(self) -> bool:
-        return isinstance(self.error, MustRunAloneError | CannotWaitError | RecursionError)
+        return isinstance(self.error, REASONS_TO_LEAVE)
 
-    # --- the transaction that the executor sees
+    # --- the access to the data (`KeyAccess`)
 
-    @_awaitable
-    def get(
-        self, keys: Sequence[bytes], lock: Lock = Lock.SHARED
-    ) -> Generator[BatchedStatement, Values, Values]:
-        """Suspend the statement until the batch has read `keys`, and return their values with its own
-        writes applied.
-        """
-        if len(keys) + len(self.reads) > KEYS_MAX:
-            raise MustRunAloneError
-        if lock >= Lock.EXCLUSIVE:
-            self.mode = Lock.EXCLUSIVE
-            self.wanted = (
-                keys
-                if lock is Lock.EXCLUSIVE
-                else [lock_key for key in keys for lock_key in (key, existence_key_of(key))]
-            )
-        else:
-            self.wanted = keys
-            self.mode = Lock.SHARED
-        values = yield self
-        if lock is Lock.UPDATE:
-            values = values[::2]
-        return list(map(self.writes.get, keys, values)) if self.writes else values
-
-    async def lock(self, keys: Sequence[bytes]) -> None:
-        if keys:
-            await self.get(keys, Lock.EXCLUSIVE)
-
-    async def prefetch(self, keys: Sequence[bytes], parents: Sequence[bytes] = ()) -> bool:
-        """Return False, because the batch decides which keys share a request."""
-        return False
-
-    async def lock_parents(self, keys: Sequence[bytes]) -> Container[bytes]:
-        if len(keys) > KEYS_MAX:
-            raise MustRunAloneError
-        return set(filter(None, await self._wait_for_parents(keys)))
-
-    @_awaitable
-    def _wait_for_parents(self, keys: Sequence[bytes]) -> Generator[BatchedStatement, Values, Values]:
+    def _need(self, keys: Sequence[bytes], mode: Lock) -> NoReturn:
         self.wanted = keys
-        self.mode = Lock.KEY_SHARE
-        return (yield self)
+        self.mode = mode
+        raise ValuesNeededError
 
-    def has_locked_row(self, key: bytes) -> bool:
-        return self.reads.get(key) is not None
+    def _values(self, keys: list[bytes], mode: Lock) -> Values:
+        locks = self._read.locks
+        for key in keys:
+            if locks.get(key, 0) < mode:
+                self._need(keys, mode)
+        return list(map(self._read.values.__getitem__, keys))
 
-    def lock_mark(self) -> LockMark:
-        """Return an empty mark, because the locks belong to the batch."""
-        return LockMark()
+    def read(self, keys: list[bytes], index: IndexInfo) -> Values:
+        return self._values(keys, Lock.SHARED)
 
-    async def try_lock(self, keys: Sequence[bytes]) -> bool:
-        """Lock the keys and return True.
+    def scan(self, span: Span, options: ScanOptions) -> NoReturn:
+        raise InternalError("a batched statement tried to scan a span")
 
-        Although this is a "try", it may wait. That is safe, because a batch that waits too long is aborted and releases
-        its locks.
-        """
-        await self.lock(keys)
-        return True
+    def lock_row(self, key: bytes, row: LockedRow) -> bytes | None:
+        keys = [key, existence_key_of(key)] if row.lock is Lock.UPDATE else [key]
+        return self._values(keys, Lock.EXCLUSIVE)[0]
 
-    def unlocked_view(self) -> _UnlockedView:
-        return _UnlockedView(self)
+    def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
+        values = self._values(keys, Lock.EXCLUSIVE)
+        read = self._read
+        unchecked = []
+        for index, key in parents:
+            # No batched statement removes a referenced key, so a parent that was found stays.
+            if index.is_primary and read.values.get(key) is not None:
+                continue
+            if key not in read.parents:
+                unchecked.append(key)
+            elif not read.parents[key]:
+                raise NeedsExecutorError
+        if unchecked:
+            self._need(unchecked, Lock.KEY_SHARE)
+        return values
 
-    def put(self, key: bytes, value: bytes | None) -> None:
-        self._size += len(key) + len(value or b"")
-        if self._size > WRITE_BYTES_MAX:
-            raise MustRunAloneError
-        self.writes[key] = value
+    def mark_locks(self) -> None:
+        """Do nothing, because a batch never waits for a running transaction while it holds a lock (rule B3)."""
 
-    def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
-        for key, value in writes.items():
-            self.put(key, value)
-
-    def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        return {key: self.writes[key] for key in keys if key in self.writes}
-
-    def delete(self, key: bytes) -> None:
-        self.put(key, None)
-
-    def count_rows(self, table_id: int, old: int, new: int) -> None:
-        self.row_counts.append((table_id, old, new))
-
-    def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
-        """Return False, because a batch runs no DDL."""
+    def is_deferred(self, foreign_key: ForeignKeyDesc) -> bool:
+        """Return False, because the statement's transaction ends with it."""
         return False
-
-    def reference_view(self, table: TableDesc, ordinary: ReadView) -> None:
-        """Return None, because a statement starts before its batch has a catalog lease."""
-
-    def note_reference_write(self, table: TableDesc) -> None:
-        raise InternalError(f'a batched statement wrote to the reference table "{table.name}"')
-
-
-class _UnlockedView:
-    """A batched statement's way to read the latest values without locks, used for the rows that foreign keys reference.
-
-    The batch commits at a later timestamp than these reads.
-    """
-
-    timestamp = None
-
-    def __init__(self, statement: BatchedStatement) -> None:
-        self._statement = statement
-
-    @_awaitable
-    def get(self, keys: Sequence[bytes]) -> Generator[BatchedStatement, Values, Values]:
-        statement = self._statement
-        statement.wanted = keys
-        statement.mode = Lock.NONE
-        values = yield statement
-        return list(map(statement.writes.get, keys, values))

@@ -44,8 +44,8 @@ class Submitter:
         to run it on the general route.
         """
         catalog = self._services.leases.current_catalog()
-        assert catalog is not None and source.batch_plan is not None
-        stamp, _, executable = source.batch_plan
+        assert catalog is not None and source.keyed_plan is not None
+        stamp, _, executable = source.keyed_plan
         assert stamp is catalog.stamp
         scheduler = self._services.scheduler
         flow = self._context.flow
@@ -119,12 +119,17 @@ class Submitter:
         if error is None:
             assert statement.result is not None
             counts.commits += 1
-            count, rows = statement.result
+            assert executable.by_key is not None
+            if executable.by_key.scan_target is not None:
+                context.env.scans[executable.by_key.scan_target] += 1
+            count = statement.result.count
             context.committed_range_count = statement.range_count
             context.end_statement(source.text, executable.plan, spent_us, failed=False).rows += count
             self._on_done(
                 Result(
-                    command_tag(executable.kind, count), source.described_columns or executable.infos, rows
+                    command_tag(executable.kind, count),
+                    source.described_columns or executable.infos,
+                    statement.result.rows,
                 )
             )
             return

@@ -175,6 +175,18 @@ class Planner:
             else None
         )
 
+    def keyed_plan(self, catalog: Catalog, source: Source) -> Executable | None:
+        """Return the cached plan of a statement, if it is valid, accesses rows by key and has the described columns."""
+        settings_version = self._context.settings_version
+        cached = source.keyed_plan
+        if cached is not None and cached[0] is catalog.stamp and cached[1] == settings_version:
+            return cached[2]
+        executable = self.valid_plan(catalog, source)
+        if executable is None or executable.by_key is None or not source.fits(columns_of(executable)):
+            return None
+        source.keyed_plan = catalog.stamp, settings_version, executable
+        return executable
+
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Return the catalog and the statement's cached plan, or None if the statement must first be planned or a
         catalog lease acquired.

@@ -82,8 +82,8 @@ class Source(msgspec.Struct, eq=False):
     """
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
-    batch_plan: tuple[object, int, Executable] | None = None
-    """The cached plan for batching, as (catalog stamp, settings version, plan). It is valid while both match."""
+    keyed_plan: tuple[object, int, Executable] | None = None
+    """The cached plan by key, as (catalog stamp, settings version, plan). It is valid while both match."""
 
     def values(
         self, executable: Executable, params: Sequence[Datum], env: types.EvalContext
@@ -153,7 +153,7 @@ class Source(msgspec.Struct, eq=False):
             self.text = self.folded.unfolded_text
             self.folded = None
             self.node = None
-            self.batch_plan = None
+            self.keyed_plan = None
 
     def fix_types(self, planned_types: tuple[SqlType, ...]) -> tuple[SqlType, ...]:
         """Keep the parameter types of the statement's first plan for all later ones, and return those of the client's

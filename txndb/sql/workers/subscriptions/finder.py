@@ -13,7 +13,6 @@ from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.textio import format_text
@@ -72,7 +71,7 @@ class RowFinder:
         wanted = Counter(keys)
         matches: Matches = defaultdict(list)
         self.widest_bytes = 0
-        async for values in self._candidates(probes, full_txn(txn_of(x))):
+        async for values in self._candidates(probes, txn_of(x)):
             for value in filter(None, values):
                 row = self._codec.decode(value)
                 key = self.key_of(row, x.env)

@@ -1,0 +1,210 @@
+"""Compiles the operators that make a statement's rows into a plain function."""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+from typing import Final
+
+from txndb.encoding.keys import index_span_of
+from txndb.encoding.rows import join_rows
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.executor.by_key.access import (
+    IndexInfo,
+    KeyAccess,
+    LockedRow,
+    NeedsExecutorError,
+    RowsFunction,
+    UnsupportedPlanError,
+)
+from txndb.sql.executor.codegen import Rows
+from txndb.sql.executor.operators.base import (
+    Constant,
+    Filter,
+    Limit,
+    Operator,
+    Project,
+    WideProject,
+    check_bound,
+)
+from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
+from txndb.sql.executor.operators.locked_point import LockedPoint
+from txndb.sql.executor.operators.locking_scan import LockingScan
+from txndb.sql.executor.operators.scan import FIRST_ROWS, PointScan, ShortScan, SpanScan
+from txndb.sql.executor.references.scans import UnderCatalogLease
+from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.types.context import ScanTarget
+from txndb.txn.api import Lock
+from txndb.txn.upgrades import UpgradeHistory
+
+KEYS_MAX: Final = 128
+"""The most keys that a statement by key reads at once."""
+
+
+def index_info(table: TableDesc, index: IndexCodec, upgrades: UpgradeHistory | None = None) -> IndexInfo:
+    cached_span = index_span_of(index.prefixes[0]) if table.is_reference else None
+    return IndexInfo(table, cached_span, index.primary, upgrades)
+
+
+class RowsCompiler:
+    """Compiles one tree of operators, which reads at most the table `codec`."""
+
+    def __init__(self, codec: TableCodec | None) -> None:
+        self._codec = codec
+        self.scan_target: ScanTarget | None = None
+        """What the statistics count each execution as, if it reads a table."""
+        self.reads_span = False
+
+    def compile(self, operator: Operator) -> RowsFunction:
+        """Return the function of an operator, or raise `UnsupportedPlanError`."""
+        match operator:
+            case Constant(make=make):
+                return lambda access: make((), access.params, access.env)
+            case Project(input=source, make=transform) | Filter(input=source, keep=transform):
+                below = self.compile(source)
+                return lambda access: transform(below(access), access.params, access.env)
+            case WideProject():
+                return self._wide_project(operator)
+            case Limit():
+                return self._limit(operator)
+            case LockingScan(input=PointScan() | SpanScan() as scan, locking=UnderCatalogLease()):
+                return self.compile(scan)
+            case PointScan() if not operator.lock:
+                return self._row(operator)
+            case LockedPoint():
+                return self._locked_row(operator)
+            case SpanScan(point=True) if not (operator.table or operator.entries).lock:
+                return self._rows_by_index(operator)
+            case LockAndRecheck(input=SpanScan(point=True) as scan):
+                return self._locked_row_by_index(scan)
+            case ShortScan(scan=scan):
+                return self._first_rows(scan)
+        raise UnsupportedPlanError
+
+    def _index(self, scan: PointScan | SpanScan, upgrades: UpgradeHistory | None = None) -> IndexInfo:
+        assert self._codec is not None
+        self.scan_target = scan.bounds.target
+        return index_info(self._codec.table, scan.bounds.index, upgrades)
+
+    def _wide_project(self, operator: WideProject) -> RowsFunction:
+        below = self.compile(operator.input)
+        make = operator.make
+
+        def project(access: KeyAccess) -> Rows:
+            source = below(access)
+            rows, count = make(source, access.params, access.env)
+            if count < len(source):
+                raise NeedsExecutorError
+            return rows
+
+        return project
+
+    def _limit(self, operator: Limit) -> RowsFunction:
+        below = self.compile(operator.input)
+        bounds = operator.bounds
+
+        def limit(access: KeyAccess) -> Rows:
+            count, offset = bounds((), access.params, access.env)
+            if count is not None and count <= 0:
+                raise NeedsExecutorError
+            rows = below(access) if not offset else below(access)[check_bound(offset, "OFFSET") :]
+            return rows[:count]
+
+        return limit
+
+    def _row(self, scan: PointScan) -> RowsFunction:
+        index = self._index(scan, scan.upgrades)
+        key_of = scan.bounds.key
+        decode = scan.decode
+        keep = scan.keep
+
+        def read_row(access: KeyAccess) -> Rows:
+            key = key_of((), access.params, access.env)
+            if key is None or (value := access.read([key], index)[0]) is None:
+                return []
+            return [decode(value)] if keep is None else keep([decode(value)], access.params, access.env)
+
+        return read_row
+
+    def _locked_row(self, operator: LockedPoint) -> RowsFunction:
+        scan = operator.scan
+        self.scan_target = scan.bounds.target
+        row = LockedRow(scan.lock, scan.decode, scan.keep, operator.program, scan.upgrades)
+        key_of = scan.bounds.key
+
+        def lock_row(access: KeyAccess) -> Rows:
+            key = key_of((), access.params, access.env)
+            return [] if key is None else row.rows_of(access, access.lock_row(key, row))
+
+        return lock_row
+
+    def _entries(self, scan: SpanScan) -> RowsFunction:
+        """Compile the look-up of some keys in a unique index."""
+        index = self._index(scan)
+        bounds = scan.bounds
+
+        def read_entries(access: KeyAccess) -> Rows:
+            if bounds.is_single:
+                key = bounds.key((), access.params, access.env)
+                keys = [] if key is None else [key]
+            else:
+                keys = list(islice(chain.from_iterable(bounds.keys((), access, scan.reverse)), KEYS_MAX + 1))
+            if len(keys) > KEYS_MAX:
+                raise NeedsExecutorError
+            values = list(filter(None, access.read(keys, index))) if keys else []
+            return scan.entries.page(access, join_rows(values))
+
+        return read_entries
+
+    def _with_table_rows(self, scan: SpanScan, entries_of: RowsFunction) -> RowsFunction:
+        """Return a function that reads the row of each index entry, unless the entries suffice."""
+        table = scan.table
+        if table is None:
+            return entries_of
+        assert self._codec is not None
+        primary = index_info(self._codec.table, self._codec.primary)
+
+        def read_rows(access: KeyAccess) -> Rows:
+            entries = entries_of(access)
+            if not entries:
+                return []
+            values = list(filter(None, access.read(scan.primary_keys(entries), primary)))
+            return table.page(access, join_rows(values))
+
+        return read_rows
+
+    def _rows_by_index(self, scan: SpanScan) -> RowsFunction:
+        return self._with_table_rows(scan, self._entries(scan))
+
+    def _locked_row_by_index(self, scan: SpanScan) -> RowsFunction:
+        assert self._codec is not None
+        if scan.table is None or scan.table.lock < Lock.SHARED or not scan.bounds.is_single:
+            raise UnsupportedPlanError
+        entries_of = self._entries(scan)
+        row = LockedRow(scan.table.lock, self._codec.decode, scan.table.keep)
+
+        def lock_row(access: KeyAccess) -> Rows:
+            entries = entries_of(access)
+            if not entries:
+                return []
+            (key,) = scan.primary_keys(entries)
+            return row.rows_of(access, access.lock_row(key, row))
+
+        return lock_row
+
+    def _first_rows(self, scan: SpanScan) -> RowsFunction:
+        """Compile a scan of one span, under a small LIMIT that no filter at the gateway can keep from being reached."""
+        index = self._index(scan)
+        if scan.limit is None or scan.filters_here or index.cached_span or (scan.table or scan.entries).lock:
+            raise UnsupportedPlanError
+        self.reads_span = True
+
+        def read_entries(access: KeyAccess) -> Rows:
+            count = scan.wanted(access)
+            if not count or count > FIRST_ROWS:
+                raise NeedsExecutorError
+            spans = scan.bounds.listed((), access)
+            if not spans:
+                return []
+            return scan.entries.page(access, join_rows(access.scan(spans[0], scan.options(access, count))))
+
+        return self._with_table_rows(scan, read_entries)

@@ -1,0 +1,153 @@
+"""Runs a statement of a transaction block in the call that delivers it, if it needs no request and no wait.
+
+That holds for a statement by key whose leases are on this node and whose locks are free, for BEGIN, and for setting and
+releasing a savepoint. Such a statement needs no task and no timer, because nothing could interrupt it. A statement by
+key that does have to wait is continued by `Session.run`, under the session's `Guard`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from txndb.errors import TxndbError
+from txndb.primitives.datum import Datum
+from txndb.resources.scheduler import IS_ROUTED
+from txndb.sql.executor.by_key.access import Outcome
+from txndb.sql.executor.by_key.run import KeyedView
+from txndb.sql.parse import ast
+from txndb.sql.session import modes
+from txndb.sql.session.api import Result, command_tag
+from txndb.sql.session.block import Block
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.keyed import KeyedExecution, may_run_by_key
+from txndb.sql.session.planning.planner import Planner, may_run
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.routing import STEPS_OF_BLOCK
+from txndb.sql.session.transactions import Transactions
+
+
+class AtOnce:
+    """Tries the statements of one session whose route is IN_BLOCK."""
+
+    def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
+        self._planner = planner
+        self._transactions = transactions
+        self._guard = guard
+        self._context = transactions.context
+        self._services = self._context.services
+        self.unfinished: KeyedExecution | None = None
+        """The statement that `run` has begun. The session's next request must be to `finish` it."""
+        self._error: Exception | None = None
+        """The error with which that statement has failed after it may have had an effect."""
+
+    def run(self, source: Source, params: Sequence[Datum]) -> Result | None:
+        """Run a statement and record it in the statistics. Return None if `Session.run` has to run or continue it."""
+        context = self._context
+        scheduler = self._services.scheduler
+        if not scheduler.may_run(context.flow.tenant) or not self._guard.begin_at_once():
+            return None
+        began_us = scheduler.now_us()
+        block = self._transactions.current
+        if block is not None and type(source.node) not in STEPS_OF_BLOCK:
+            result, row_count = self._run_by_key(source, params, block)
+        else:
+            result, row_count = self._run_step(source, block), 0
+        if result is not None:
+            spent_us = self._guard.end_at_once()
+            context.end_statement(source.text, source.plan, spent_us, failed=False).rows += row_count
+        scheduler.charge(context.flow.tenant, began_us)
+        return result
+
+    def _run_by_key(self, source: Source, params: Sequence[Datum], block: Block) -> tuple[Result | None, int]:
+        context = self._context
+        catalog = self._services.leases.current_catalog() if block.catalog is None else block.bound()
+        if catalog is None:
+            return None, 0
+        executable = self._planner.keyed_plan(catalog, source)
+        if executable is None or not may_run_by_key(context, block, executable):
+            return None, 0
+        if block.catalog is None and block.start_at_once() is not catalog:
+            return None, 0
+        queries = self._transactions.queries
+        if not executable.read_only and (block.read_only or queries.cursors or queries.portals):
+            return None, 0
+        if not may_run(executable, block):
+            return None, 0
+        context.begin_statement(block, catalog, self._guard.began_us)
+        context.label_locks(block, source.text)
+        try:
+            values = source.values(executable, params, context.env)
+            if not executable.read_only:
+                block.forbid_yield()
+        except TxndbError:
+            return None, 0
+        if IS_ROUTED.get() is not context.flow.is_routed:
+            IS_ROUTED.set(context.flow.is_routed)
+        source.plan = executable.plan
+        view: KeyedView | None = None if block.reads_committed else block.txn or block.snapshot
+        keyed = KeyedExecution(context, block, executable, values, view)
+        try:
+            if (outcome := keyed.call()) is not None:
+                block.check_lease()
+                keyed.close()
+                return _result(source, keyed, outcome), outcome.count
+        except Exception as error:  # noqa: BLE001 - `finish` raises it
+            self._error = error
+        self.unfinished = keyed
+        return None, 0
+
+    async def finish(self, source: Source, block: Block, run_anew: Callable[[], Awaitable[Result]]) -> Result:
+        """Continue the unfinished statement. If it needs the general executor, `run_anew` runs it from the start."""
+        keyed = self.unfinished
+        assert keyed is not None and block.catalog is not None
+        try:
+            if self._error is not None:
+                raise self._error
+            block.catalog.name_types()
+            if (outcome := await keyed.finish()) is not None:
+                block.check_lease()
+                return _result(source, keyed, outcome)
+            self._context.has_left_by_key = True
+            return await run_anew()
+        finally:
+            self.forget()
+
+    def forget(self) -> None:
+        """Drop the unfinished statement, if there is one."""
+        if self.unfinished is not None:
+            self.unfinished.close()
+        self.unfinished = self._error = None
+        self._context.has_left_by_key = False
+
+    def _run_step(self, source: Source, block: Block | None) -> Result | None:
+        """Run BEGIN, SAVEPOINT or RELEASE. One that fails has had no effect, and fails again on the general route."""
+        node = source.node
+        context = self._context
+        try:
+            if block is None:
+                if (
+                    type(node) is not ast.Begin
+                    or node.modes.as_of is not None
+                    or context.locks.advisory_lease
+                ):
+                    return None
+                modes.open_current_block(self._transactions, node.modes)
+                return Result("START TRANSACTION" if node.start else "BEGIN")
+            if type(node) is ast.Savepoint:
+                block.savepoint(node.name, context.settings, context.holdings)
+                return Result("SAVEPOINT")
+            if type(node) is ast.Release:
+                self._transactions.release_savepoint(block, node.name)
+                return Result("RELEASE")
+        except TxndbError:
+            return None
+        return None
+
+
+def _result(source: Source, keyed: KeyedExecution, outcome: Outcome) -> Result:
+    executable = keyed.executable
+    return Result(
+        command_tag(executable.kind, outcome.count),
+        source.described_columns or executable.infos,
+        outcome.rows,
+    )
