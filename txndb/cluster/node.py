@@ -454,7 +454,7 @@ class Node:
     @property
     def version_in_use(self) -> int:
         """The newest version whose messages all members understand."""
-        return self.identity.version
+        return (self._identity or self.identity).version
 
     @property
     def contention(self) -> ContentionLog:

@@ -28,7 +28,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Generato
 from contextvars import Context, ContextVar
 from operator import attrgetter
 from types import coroutine
-from typing import Annotated, Any, Final, TypeVar, cast
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 
@@ -84,6 +84,7 @@ class Tenant:
         self.share = share
         self.queue_length_max = self.queue_delay_us_max = 0
         """The queue length and delay at which new statements are refused, or 0 for no limit."""
+        self.used_us = 0
         self.virtual_time = 0.0
         self.allowed_us = 0
         """The earliest time at which the tenant's processor limit allows another step."""
@@ -244,6 +245,10 @@ class Scheduler:
             or 0 < tenant.queue_delay_us_max <= self.now_us() - queue[0].since_us
         )
 
+    def foreground_us(self) -> int:
+        """Return the time that was charged to all tenants but background work. It falls when tenants are forgotten."""
+        return sum(tenant.used_us for tenant in self._tenants.values() if tenant is not self.background)
+
     @property
     def is_overloaded(self) -> bool:
         """Whether a recent scheduling round ended with flows still in the queue."""
@@ -257,8 +262,8 @@ class Scheduler:
         queues = (queue for tenant in tenants for queue in (tenant.lock_holders, tenant.others))
         return self.is_overloaded and any(queue and queue[0].since_us < long_ago_us for queue in queues)
 
-    def charge(self, tenant: Tenant, began_us: int) -> None:
-        """Charge a tenant for a step that ends now."""
+    def charge(self, tenant: Tenant, began_us: int) -> int:
+        """Charge a tenant for a step that ends now, and return the step's duration."""
         now_us = self._charged_us = self.now_us()
         cost_us = now_us - began_us + STEP_US
         share = tenant.share
@@ -274,8 +279,10 @@ class Scheduler:
                 self._shared_until_us = now_us + RECENT_US
             self._last = tenant
         self._spent_us += cost_us
+        tenant.used_us += cost_us
         if self._spent_us >= self._slice_us and not self._is_turn_due:
             self._schedule_turn()
+        return now_us - began_us
 
     # --- flows
 
@@ -321,7 +328,8 @@ class Scheduler:
             try:
                 awaited = steps.send(None) if error is None else steps.throw(error)
             except StopIteration as end:
-                return cast(T, end.value)
+                value: T = end.value
+                return value
             finally:
                 error = None
                 self.charge(flow.tenant, began_us)

@@ -467,6 +467,9 @@ def _options(cache_bytes: int) -> Options:
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(64)
+    # Each commit looks for keys that are absent, such as its outcome. This filter saves their search in the memtable.
+    options.set_memtable_prefix_bloom_ratio(0.02)
+    options.set_memtable_whole_key_filtering(True)
     options.set_level_zero_file_num_compaction_trigger(LEVEL0_FILES)
     options.set_level_zero_slowdown_writes_trigger(_OUT_OF_REACH)
     options.set_level_zero_stop_writes_trigger(_OUT_OF_REACH)

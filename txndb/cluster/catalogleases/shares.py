@@ -135,8 +135,10 @@ class UserLease(CatalogLease):
         ended = self.held.ended
         return bool(ended) and self._latest_use.clock.latest() > self._used_until(self.held)
 
-    def is_usable(self) -> bool:
-        return self.read_set_is_current() and self._latest_use.clock.latest() <= self.not_after
+    def is_usable(self, newest_read_ts: int = 0) -> bool:
+        if self.earlier and not self.read_set_is_current():
+            return False
+        return max(self._latest_use.clock.latest(), newest_read_ts + 1) <= self.not_after
 
     def read_set_is_current(self) -> bool:
         """Return whether no look-up in an earlier version found an object that has changed since."""

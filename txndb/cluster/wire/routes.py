@@ -184,9 +184,12 @@ class Routes:
 
     def send(self, to: NodeId, payload: bytes) -> None:
         """Send a frame along the peer's route. It is dropped if there is none."""
-        if to not in self._checks:
-            self.expect(to)
-        self._send_over(self.relays.get(to, to), to, payload)
+        if to not in self._checks and to in self._members:
+            self._checks[to] = _Check(self._now_us)
+        if to in self.relays:
+            self._send_over(self.relays[to], to, payload)
+        else:
+            self._transport.send(to, payload)
 
     def _send_over(self, hop: NodeId, to: NodeId, frame: bytes) -> None:
         if hop != to:

@@ -64,7 +64,7 @@ from txndb.server.pg.startup import (
     tune_socket,
     wants_replication,
 )
-from txndb.server.pg.statements import Statement
+from txndb.server.pg.statements import RecentStatements, Statement
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.bridge import CannotWaitError, bridged
 from txndb.sql.commands import replication
@@ -130,6 +130,7 @@ class PgConnection:
         """Whether the client has sent a request since the last ReadyForQuery."""
         self._session: Session | None = None
         self._statements: dict[str, Statement] = {}
+        self._recent_statements = RecentStatements()
         self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
@@ -165,7 +166,7 @@ class PgConnection:
         stream = self.stream
         if not self._is_idle or stream.writing_paused or self._close_requested:
             return False
-        route = self._route_next(may_batch=self._may_batch())
+        route = self._route_next()
         if route is None:
             assert self._session is not None
             if stream.queue or self._session.context.timeouts.has_idle_timeout:
@@ -176,12 +177,7 @@ class PgConnection:
             return False
         return True
 
-    def _may_batch(self) -> bool:
-        """Whether the connection is between transactions, and may begin another."""
-        assert self._session is not None
-        return not (self._session.in_transaction or self._skipping or self._portals or self._close_requested)
-
-    def _route_next(self, *, may_batch: bool) -> Route | None:
+    def _route_next(self) -> Route | None:
         """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted. Return
         None if it has been answered already.
         """
@@ -190,12 +186,15 @@ class PgConnection:
         if self._skipping:
             return Route.GENERAL
         if type(queue[0]) is frontend.Parse and len(queue) > 1:
-            with contextlib.suppress(TxndbError):  # The regular handler reports it.
-                if self._parse_cached(queue[0]):
-                    queue.popleft()
-                    self._request_pending = True
+            try:
+                if not self._parse_cached(queue[0]):
+                    return Route.GENERAL
+            except TxndbError:  # The regular handler reports it.
+                return Route.GENERAL
+            queue.popleft()
+            self._request_pending = True
         route = self._fast_path.route()
-        if route is Route.BATCH and not (may_batch and self._fast_path.submit()):
+        if route is Route.BATCH and (self._portals or self._close_requested or not self._fast_path.submit()):
             return Route.GENERAL
         return None if route is Route.IN_BLOCK and self._fast_path.answer_at_once() else route
 
@@ -302,6 +301,7 @@ class PgConnection:
             try:
                 if self._session is not None:
                     self._portals.clear()
+                    self._recent_statements.clear()
                     await self._session.close()
             except (
                 TxndbError
@@ -447,7 +447,7 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            route = self._route or self._route_next(may_batch=self._may_batch())
+            route = self._route or self._route_next()
             self._route = None
             if route is Route.BATCH:
                 continue
@@ -541,10 +541,16 @@ class PgConnection:
         assert self._session is not None
         if message.name or "" not in self._statements:
             return False
+        recent = self._recent_statements.get(message)
+        if recent is not None and self._session.prepare_again(recent.prepared):
+            self._statements[""] = recent
+            self._out.append(backend.PARSE_COMPLETE)
+            return True
         prepared = self._session.prepare_cached(message.sql, message.param_oids)
         if prepared is None or len(prepared.param_oids) > self._limits.parameters:
             return False
         self._add_statement(message, prepared)
+        self._recent_statements.remember(self._statements[""], self._session)
         return True
 
     async def _parse(self, message: frontend.Parse) -> None:

@@ -26,6 +26,7 @@ from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.session.api import Result
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 
@@ -61,6 +62,7 @@ class FastPath:
         """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
         self._shape: Shape | None = None
+        self._prepared: PreparedStatement | None = None
         self._unstarted: tuple[Source, Sequence[Datum]] | None = None
         """The statement and its parameters, until it is started."""
         self._result: Result | None = None
@@ -75,6 +77,7 @@ class FastPath:
             return Route.GENERAL
         self._message_count = 1
         self._max_rows = 0
+        self._prepared = None
         self._unstarted = source, ()
         return self._session.router.route(source)
 
@@ -105,6 +108,7 @@ class FastPath:
         params, self._shape = decoded
         self._message_count = count
         self._max_rows = execute.max_rows
+        self._prepared = statement.prepared
         self._unstarted = source, params
         return route
 
@@ -118,9 +122,7 @@ class FastPath:
     def answer_at_once(self) -> bool:
         """Try to run and answer the statement whose route is IN_BLOCK. If this fails, `run_in_block` must follow."""
         assert self._unstarted is not None
-        first = self._stream.queue[0]
-        prepared = self._statements[first.statement].prepared if type(first) is frontend.Bind else None
-        result = self._session.run_at_once(*self._unstarted, prepared)
+        result = self._session.run_at_once(*self._unstarted, self._prepared)
         if result is None:
             return False
         answer = self._quick_answer(result)
@@ -149,19 +151,16 @@ class FastPath:
             return None
         return rows + complete if self._message_count > 1 else shape.description + rows + complete
 
-    def _take_messages(self) -> Statement | None:
-        """Remove the messages of the statement from the queue, and confirm its Bind. Return its prepared statement."""
+    def _take_messages(self) -> None:
+        """Remove the messages of the statement from the queue, and confirm its Bind."""
         self._unstarted = None
         queue = self._stream.queue
         first = queue.popleft()
-        if type(first) is not frontend.Bind:
-            return None
-        for _ in range(self._message_count - 1):
-            queue.popleft()
-        statement = self._statements[first.statement]
-        self._portals[""] = statement, first.result_formats
-        self._confirm_bind()
-        return statement
+        if type(first) is frontend.Bind:
+            for _ in range(self._message_count - 1):
+                queue.popleft()
+            self._portals[""] = self._statements[first.statement], first.result_formats
+            self._confirm_bind()
 
     async def run_in_block(self) -> Result:
         """Run or continue the statement that `answer_at_once` has not answered."""
@@ -169,12 +168,12 @@ class FastPath:
         source, params = self._unstarted
         result = self._result
         self._result = None
-        statement = self._take_messages()
+        self._take_messages()
         if result is not None:
             return result
-        if statement is None:
+        if self._prepared is None:
             return await self._session.run(source, params)
-        return await self._session.run_prepared(statement.prepared, params)
+        return await self._session.run_prepared(self._prepared, params)
 
     def _confirm_bind(self) -> None:
         """Queue BindComplete, and the response to Describe if the client sent one."""

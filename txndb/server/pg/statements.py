@@ -7,6 +7,7 @@ formats.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import call
 from typing import Final
 
 from txndb.pgwire import frontend
@@ -19,6 +20,8 @@ from txndb.sql.session.session import Session
 
 _ELEMENT_OID: Final = slice(8, 12)
 """Where the binary form of an array names the type of its elements."""
+RECENT_STATEMENTS_MAX: Final = 32
+RECENT_CHARS_MAX: Final = 2048
 
 
 class Statement:
@@ -51,18 +54,20 @@ class Statement:
     def parameters(self, bind: frontend.Bind, session: Session) -> list[Datum]:
         """Decode the parameters of a Bind. Raise `CannotWaitError` if that has to be done on a greenlet."""
         raw: Sequence[bytes | None] = bind.params
-        key = bind.param_formats, len(raw), session.settings_version
+        key = bind.param_formats, len(raw), session.context.settings_version
         if key != self._decoders_key or self.reads_names:
             self._decoders = self._codecs.decoders(self.prepared.param_oids, key[0], len(raw), session)
             self._decoders_key = key
             if self.prepared.constrained:
                 raw = self._with_base_elements(bind)
-        values = []
-        for decode, value in zip(self._decoders, raw, strict=True):
-            if value is not None and len(value) > LONG_INPUT_LENGTH:
-                must_be_interruptible()
-            values.append(None if value is None else decode(value))
-        return values
+        if raw and max(map(len, filter(None, raw)), default=0) > LONG_INPUT_LENGTH:
+            must_be_interruptible()
+        if None not in raw:
+            return list(map(call, self._decoders, raw))  # type: ignore[arg-type]
+        return [
+            None if value is None else decode(value)
+            for decode, value in zip(self._decoders, raw, strict=True)
+        ]
 
     def try_bind(self, bind: frontend.Bind, session: Session) -> tuple[list[Datum], Shape | None] | None:
         """Return the parameters and the shape of a Bind, or None if either fails.
@@ -94,8 +99,22 @@ class Statement:
         columns = self.prepared.columns
         if columns is None:
             return None
-        key = formats, session.settings_version, columns
+        key = formats, session.context.settings_version, columns
         if key != self._shape_key:
             self._shape = self._codecs.shape(columns, formats, session)
             self._shape_key = None if self._shape.reads_names else key
         return self._shape
+
+
+class RecentStatements(dict[frontend.Parse, Statement]):
+    """A connection's latest unnamed statements by key. Many drivers send the Parse message again for each execution."""
+
+    def remember(self, statement: Statement, session: Session) -> None:
+        """Keep a statement if it is short and runs by key. Its memory counts for the session."""
+        self.pop(statement.parse, None)
+        if statement.prepared.keyed_plan is None or len(statement.parse.sql) > RECENT_CHARS_MAX:
+            return
+        if len(self) >= RECENT_STATEMENTS_MAX:
+            del self[next(iter(self))]
+        statement.prepared.count_in(session.holdings, session.services.syntax_charges)
+        self[statement.parse] = statement

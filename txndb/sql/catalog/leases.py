@@ -107,11 +107,11 @@ class CatalogLease:
         """
         return ANY_TIME_MIN
 
-    def is_usable(self) -> bool:
+    def is_usable(self, newest_read_ts: int = 0) -> bool:
         """Return whether the lease is still valid: no conflicting DDL can have committed, so data just read matches
-        this catalog.
+        this catalog. It must also reach beyond the newest version that the transaction has read.
         """
-        return True
+        return newest_read_ts < self._not_after
 
     def note_use(self, at: Timestamp) -> None:
         """Record that the transaction returned data, or may still commit, at timestamp `at` without a commit wait.

@@ -50,6 +50,7 @@ from txndb.sql.plan.physical import (
     Signature,
     SortRows,
 )
+from txndb.sql.types import EvalContext
 
 T = TypeVar("T")
 
@@ -127,7 +128,11 @@ class Executable:
         # A query that always runs as a custom plan needs no operators. Those of DML record catalog dependencies.
         if not self.read_only or plan.choices is None or plan.choices.generic_signature is not None:
             self._build(builder or Builder(catalog, len(plan.param_types)))
-        self.may_be_batched = self.by_key is not None and self.by_key.may_be_batched
+        self.has_variants = self._variants is not None
+        """Whether the plan of an execution depends on estimates for its parameter values."""
+        self.may_run_by_key = self.by_key is not None
+        """Whether this plan, or one of the custom plans that were made for it, has a function by key."""
+        self.may_be_batched = self.by_key is not None and self.by_key.may_be_batched and not self.has_variants
 
     def _build(self, builder: Builder) -> None:
         plan = self.plan
@@ -148,7 +153,7 @@ class Executable:
         is_large = steps_taken() - steps_before > FUNCTION_NODES
         self.handles_large_values = requirement_count() > requirements_before
         self.may_wait = plan.has_effects or is_large or self.handles_large_values
-        if not (is_large or self.locked_references or self._variants):
+        if not (is_large or self.locked_references):
             self.by_key = compile_by_key(plan, self.operator, builder.catalog, self.uses)
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
@@ -160,6 +165,13 @@ class Executable:
     async def for_execution(self, x: ExecContext) -> Executable:
         """Return the plan to run for the parameter values in `x`: a custom plan for such values, or this one."""
         return self if self._variants is None else await self._variants.choose(x)
+
+    def keyed_variant(
+        self, params: Sequence[Datum], env: EvalContext, *, locks_reads: bool
+    ) -> Executable | None:
+        """Return the plan that `for_execution` would, if that exists already and has a function by key."""
+        chosen = self if self._variants is None else self._variants.find(params, env, locks_reads)
+        return chosen if chosen is not None and chosen.by_key is not None else None
 
     def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
         """Run the statement to its end; return the number of rows affected or returned, and the rows for the client.
@@ -273,10 +285,18 @@ class PlanVariants:
     """
 
     def __init__(self, generic: Executable, choices: Replanner) -> None:
+        self._generic = generic
         self._choices = choices
         self._plans: dict[Signature, Executable] = {}
         if choices.generic_signature is not None:
             self._plans[choices.generic_signature] = generic
+
+    def find(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Executable | None:
+        """Return the plan for an execution, or None if it would have to be made."""
+        choices = self._choices
+        if choices.plans_each_time or not choices.is_current(session_of(env).info):
+            return None
+        return self._plans.get(choices.signature(params, env, locking))
 
     async def choose(self, x: ExecContext) -> Executable:
         """Return the plan for an execution, and make it if there is none yet."""
@@ -299,6 +319,7 @@ class PlanVariants:
         made = await interruptible(partial(make))
         if not choices.plans_each_time:
             plans[signature] = made
+            self._generic.may_run_by_key |= made.by_key is not None
         return made
 
 

@@ -37,7 +37,7 @@ class NotASetError(Exception):
 
 def may_run_as_set(executable: Executable) -> bool:
     """Return whether a plan inserts VALUES, or changes one row by its primary key, and has no other effects."""
-    if executable.by_key is None or executable.by_key.first_keys is None:
+    if executable.by_key is None or executable.by_key.first_keys is None or executable.has_variants:
         return False
     root = executable.plan.root
     # A set computes all VALUES first, so RETURNING would draw from a sequence out of turn.

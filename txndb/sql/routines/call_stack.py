@@ -204,7 +204,7 @@ class CallStack:
         x = self.context.exec_context(self.block, self.catalog(), ())
         x.view = self.view or x.view
         execution = Execution(self.session.transactions, self.block, found, x, values)
-        if self.view is None and found.by_key is not None:
+        if self.view is None and found.by_key is not None and not found.has_variants:
             count, rows = wait(execution.run_to_end())
             return (
                 (min(count, wanted), rows[:wanted])

@@ -8,22 +8,26 @@ key that does have to wait is continued by `Session.run`, under the session's `G
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.resources.scheduler import IS_ROUTED
 from txndb.sql.executor.by_key.access import Outcome
 from txndb.sql.executor.by_key.run import KeyedView
+from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.keyed import KeyedExecution, may_run_by_key
-from txndb.sql.session.planning.planner import Planner, may_run
+from txndb.sql.session.planning.planner import Planner, columns_of, may_run
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.routing import STEPS_OF_BLOCK
 from txndb.sql.session.transactions import Transactions
+
+_MAY_WAIT: Final = (ast.Commit, ast.SetParameter)
 
 
 class AtOnce:
@@ -44,18 +48,20 @@ class AtOnce:
         """Run a statement and record it in the statistics. Return None if `Session.run` has to run or continue it."""
         context = self._context
         scheduler = self._services.scheduler
-        if not scheduler.may_run(context.flow.tenant) or not self._guard.begin_at_once():
+        guard = self._guard
+        kind = type(source.node)
+        if kind in _MAY_WAIT or not scheduler.may_run(context.flow.tenant) or not guard.begin_at_once():
             return None
         began_us = scheduler.now_us()
         block = self._transactions.current
-        if block is not None and type(source.node) not in STEPS_OF_BLOCK:
-            result, row_count = self._run_by_key(source, params, block)
-        else:
+        if block is None or kind in STEPS_OF_BLOCK:
             result, row_count = self._run_step(source, block), 0
+        else:
+            result, row_count = self._run_by_key(source, params, block)
+        spent_us = scheduler.charge(context.flow.tenant, began_us)
         if result is not None:
-            spent_us = self._guard.end_at_once()
+            guard.ended_us = guard.began_us + spent_us
             context.end_statement(source.text, source.plan, spent_us, failed=False).rows += row_count
-        scheduler.charge(context.flow.tenant, began_us)
         return result
 
     def _run_by_key(self, source: Source, params: Sequence[Datum], block: Block) -> tuple[Result | None, int]:
@@ -75,17 +81,23 @@ class AtOnce:
             return None, 0
         context.begin_statement(block, catalog, self._guard.began_us)
         context.label_locks(block, source.text)
+        view: KeyedView | None = None if block.reads_committed else block.txn or block.snapshot
+        chosen: Executable | None = executable
         try:
             values = source.values(executable, params, context.env)
-            if not executable.read_only:
+            if executable.has_variants:
+                locks_reads = view is not None and view is block.txn
+                chosen = executable.keyed_variant(values, context.env, locks_reads=locks_reads)
+            if block.state.has_only_read and not executable.read_only:
                 block.forbid_yield()
         except TxndbError:
+            return None, 0
+        if chosen is None:
             return None, 0
         if IS_ROUTED.get() is not context.flow.is_routed:
             IS_ROUTED.set(context.flow.is_routed)
         source.plan = executable.plan
-        view: KeyedView | None = None if block.reads_committed else block.txn or block.snapshot
-        keyed = KeyedExecution(context, block, executable, values, view)
+        keyed = KeyedExecution(context, block, chosen, values, view)
         try:
             if (outcome := keyed.call()) is not None:
                 block.check_lease()
@@ -148,6 +160,6 @@ def _result(source: Source, keyed: KeyedExecution, outcome: Outcome) -> Result:
     executable = keyed.executable
     return Result(
         command_tag(executable.kind, outcome.count),
-        source.described_columns or executable.infos,
+        source.described_columns or executable.infos or columns_of(executable),
         outcome.rows,
     )

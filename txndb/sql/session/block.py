@@ -47,7 +47,7 @@ from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings, StoredValue
-from txndb.sql.statistics.cache import TransactionEvents
+from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Span, Txn
 
@@ -97,6 +97,7 @@ class Block:
     """
 
     __slots__ = (
+        "_open_counts",
         "advisory_lease",
         "audited",
         "base",
@@ -180,6 +181,8 @@ class Block:
         """The changed-row counts and ANALYZE results that are added to the table statistics when the transaction
         commits.
         """
+        self._open_counts: dict[int, Changes] = {}
+        """Each table's last event, if that counts rows and is later than every savepoint. Few rows are added to it."""
         self.start_settings = dict(settings) if settings is not None else None
         """The settings that a rollback restores. They are dropped at the end, because they may be large."""
         self.txn: Txn | None = None
@@ -410,13 +413,21 @@ class Block:
         """Record row changes for the table's statistics: `old` rows deleted, `new` rows inserted or, if both are
         nonzero, `old` rows updated.
         """
-        if old or new:
-            self.add_table_event(table_id, Changes(0, old) if old and new else Changes(new, 0, old))
+        counts = self._open_counts.get(table_id)
+        if counts is not None and counts.inserted + (0 if old else new) < BULK_ROWS:
+            if old and new:
+                counts.updated += old
+            else:
+                counts.inserted += new
+                counts.deleted += old
+        elif old or new:
+            counts = Changes(0, old) if old and new else Changes(new, 0, old)
+            self.add_table_event(table_id, counts)
+            self._open_counts[table_id] = counts
 
     def add_table_event(self, table_id: int, event: Event) -> None:
-        cache = self.services.statistics.cache
-        may_merge = not self.savepoints or self.savepoints[-1].table_events < len(self.table_events)
-        cache.add_uncommitted(self.table_events, table_id, event, may_merge=may_merge)
+        self._open_counts.pop(table_id, None)
+        self.services.statistics.cache.add_uncommitted(self.table_events, table_id, event)
 
     def _commit_statistics(self) -> None:
         cache = self.services.statistics.cache
@@ -614,10 +625,8 @@ class Block:
         (rules D1, K4). The clock alone cannot be trusted, because it may lag by more than its error bound. So the
         newest timestamp that was read is checked too, since data is only dropped above the lease's end (rules T5, D4).
         """
-        if self.lease is None:
-            return
-        newest = self.txn.newest if self.txn is not None else Timestamp(0)
-        if not self.lease.is_usable() or newest >= self.lease.not_after:
+        lease = self.lease
+        if lease is not None and not lease.is_usable(0 if self.txn is None else self.txn.newest):
             raise RetryError("the transaction outlived its catalog lease", hint="Retry the transaction.")
 
     async def error_to_report(self, error: TxndbError) -> TxndbError:
@@ -796,6 +805,7 @@ class Block:
             local_settings=dict(settings.replaced),
         )
         self.savepoints.append(mark)
+        self._open_counts.clear()
 
     def _savepoint_index(self, name: str) -> int:
         for i in range(len(self.savepoints) - 1, -1, -1):
@@ -837,6 +847,7 @@ class Block:
         self.written_references = savepoint.written_references
         self.deferred.back_to(savepoint.deferred)
         self.services.statistics.cache.discard(self.table_events, savepoint.table_events)
+        self._open_counts.clear()
         if self.pending_notifies is not None:
             self.pending_notifies.back_to(savepoint.pending_notifies)
         self.writes_refused = savepoint.writes_refused

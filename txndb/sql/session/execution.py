@@ -110,8 +110,11 @@ class Execution:
 
     async def _run_by_key(self) -> tuple[int, Sequence[Row]]:
         x = self.exec_context
+        chosen = self.executable.keyed_variant(x.params, x.env, locks_reads=x.locks_reads)
+        if chosen is None:
+            return await self.run(self.executable.run)
         view = cast(KeyedView, x.view)
-        keyed = KeyedExecution(self.transactions.context, self.block, self.executable, x.params, view, x.work)
+        keyed = KeyedExecution(self.transactions.context, self.block, chosen, x.params, view, x.work)
         try:
             outcome = keyed.call() or await keyed.finish()
             return await self.run(self.executable.run) if outcome is None else (outcome.count, outcome.rows)

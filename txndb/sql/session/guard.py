@@ -109,11 +109,6 @@ class Guard:
         self.began_us = self._wall_us()
         return True
 
-    def end_at_once(self) -> int:
-        """Note that this statement has ended, and return its duration."""
-        self.ended_us = self._wall_us()
-        return self.ended_us - self.began_us
-
     def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
         """Note that a statement is starting in a batch, and start its timeout. A cancel or a timeout will call
         `interrupt`.

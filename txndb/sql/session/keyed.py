@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 def may_run_by_key(context: SessionContext, block: Block, executable: Executable) -> bool:
     """Whether a plan may run as its function. After DDL, a transaction needs further locks (rule D11)."""
-    return executable.by_key is not None and context.may_batch and not block.own_ddl
+    return executable.may_run_by_key and context.may_batch and not block.own_ddl
 
 
 def without_pauses(context: SessionContext, work: Callable[[], T]) -> T:

@@ -527,7 +527,19 @@ class Session:
         prepared = self.prepared.by_message[""] = PreparedStatement("", source, sql)
         prepared.created_us = self.env.now_us()
         prepared.describe(executable.param_types, columns_of(executable))
+        if executable.may_run_by_key:
+            prepared.keyed_plan = executable
         return prepared
+
+    def prepare_again(self, prepared: PreparedStatement) -> bool:
+        """Make a statement by key from `prepare_cached` the unnamed one again, unless its plan has changed since."""
+        block = self.transactions.current
+        if self.guard.is_ending or (block is not None and block.state.has_failed):
+            return False
+        if self.planner.describable_plan(prepared.source, block) is not prepared.keyed_plan:
+            return False
+        self.prepared.by_message[""] = prepared
+        return True
 
     async def _prepare(self, name: str, sql: str, param_oids: Sequence[int]) -> PreparedStatement:
         if name and self.is_prepared(name):

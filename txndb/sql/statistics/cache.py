@@ -177,22 +177,12 @@ class StatisticsCache(StatisticsSource):
 
     # --- transactions
 
-    def add_uncommitted(
-        self, events: TransactionEvents, table_id: int, event: Event, *, may_merge: bool
-    ) -> None:
-        """Append a statistics event to `events`, the list of an open transaction.
-
-        With `may_merge`, small row counts are added to the previous event instead. It must be false if a savepoint was
-        set after that event, because ROLLBACK TO could then not separate them.
-        """
+    def add_uncommitted(self, events: TransactionEvents, table_id: int, event: Event) -> None:
+        """Append a statistics event to `events`, the list of an open transaction."""
+        events.append((table_id, event))
         if _is_provisional(event):
-            events.append((table_id, event))
             self._provisional.setdefault(table_id, []).append((events, event))
             self._on_provisional(table_id, event)
-        elif may_merge and events and events[-1][0] == table_id and _can_merge(events[-1][1], event):
-            events[-1][1].add(event)  # type: ignore[union-attr, arg-type]
-        else:
-            events.append((table_id, event))
 
     def _on_provisional(self, table_id: int, event: Event) -> None:
         if isinstance(event, Changes):
@@ -242,13 +232,6 @@ class StatisticsCache(StatisticsSource):
 
 def _is_provisional(event: Event) -> bool:
     return type(event) is not Changes or event.inserted >= BULK_ROWS
-
-
-def _can_merge(earlier: Event, later: Event) -> bool:
-    """Return whether two events are row counts whose sum stays below the size of a bulk insert."""
-    return (
-        type(earlier) is Changes and type(later) is Changes and earlier.inserted + later.inserted < BULK_ROWS
-    )
 
 
 def _table_statistics(table: TableDesc, summary: TableSummary, found: Distributions) -> TableStatistics:

@@ -8,7 +8,8 @@ The node calls `Refresher.on_time` about once a second, which starts a round of 
 
 Invariants:
 1. At most one round runs at a time.
-2. Over time, counting and analyzing take at most `SHARE` of the node's time.
+2. Over time, counting and analyzing take at most `SHARE` of the node's time. Beside a busy workload, each analysis that
+   only renews statistics is also followed by a pause that keeps this share.
 3. Before a node analyzes a large table, it reserves the table in the stored statistics, so that no other node does the
    same.
 """
@@ -38,6 +39,8 @@ CREDIT_US_MAX: Final = 15_000_000
 """The most unused time that the refresh can save up. After an idle period it may work this long without a pause, as
 after a bulk load of several tables.
 """
+BUSY_SHARE: Final = 0.2
+"""A node counts as busy while its statements take more than this share of its time."""
 INTERVAL_US_MIN: Final = 5_000_000
 INTERVAL_US_MAX: Final = 60_000_000
 """The longest enforced gap between automatic analyses of a table. The gap starts at `INTERVAL_US_MIN` and doubles with
@@ -97,6 +100,10 @@ class Refresher:
         self._retry_us = self._catalog_version = 0
         self._credit_us = float(CREDIT_US_MAX)
         self._credited_us = monotonic_us()
+        self._foreground_us = 0
+        self._is_node_busy = False
+        self._pause_until_us = 0
+        """The earliest time at which a busy node renews the statistics of another table."""
         self._stored_us: dict[int, int] = {}
         self._thresholds: dict[int, float] = {}
         self._postponed: dict[int, _Postponed] = {}
@@ -111,6 +118,9 @@ class Refresher:
         if self._service.is_shared != self._was_shared:
             self.is_behind = self._was_shared = True
         self._credit_us = min(CREDIT_US_MAX, self._credit_us + SHARE * (now_us - self._credited_us))
+        foreground_us = self._scheduler.foreground_us()
+        self._is_node_busy = foreground_us - self._foreground_us > BUSY_SHARE * (now_us - self._credited_us)
+        self._foreground_us = foreground_us
         self._credited_us = now_us
         to_store = [table_id for table_id in self._cache.pending if self._is_worth_storing(table_id, now_us)]
         self._cache.to_examine.update(dict.fromkeys(self._maybe_due(now_us)))
@@ -267,13 +277,25 @@ class Refresher:
         if wait_us > 0 and not (is_urgent or self._is_loaded(table.id, summary)):
             self._postponed[table.id] = _Postponed(self._now_us() + min(wait_us, interval_us), may_hurry=True)
             return
+        if (
+            self._is_node_busy
+            and self._now_us() < self._pause_until_us
+            and summary.analyses
+            and not is_urgent
+        ):
+            self._postponed[table.id] = _Postponed(
+                min(self._pause_until_us, self._now_us() + RETRY_US), may_hurry=False
+            )
+            return
         if not await self._claim(table, summary, now_us):
             self._postponed[table.id] = _Postponed(self._now_us() + RETRY_US, may_hurry=False)
             return
         reading = await service.reading()
         current = reading.catalog.by_id(table.id)
         if isinstance(current, TableDesc):
+            began_us = self._now_us()
             event, _ = await service.analyze(reading, current, self._target, automatic=True)
+            self._pause_until_us = began_us + round((self._now_us() - began_us) / SHARE)
             if cache.summary(table.id).analyses == summary.analyses:  # otherwise ANALYZE was run meanwhile
                 cache.add(table.id, event)
                 self._thresholds[table.id] = _threshold(current, cache.summary(table.id))

@@ -115,9 +115,10 @@ class WriteBuffer:
     def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
         """Like `put`, for a batch of writes."""
         if writes:
-            self._memtable.put_all(writes)
+            memtable = self._memtable
+            memtable.put_all(writes)
             self.has_writes = True
-            if self._memory_bytes() > self._check_above_bytes:
+            if memtable.size_bytes + VERSION_MEMORY_BYTES * memtable.version_count > self._check_above_bytes:
                 self._check()
 
     def _memory_bytes(self) -> int:

@@ -77,7 +77,8 @@ class KeyedRun:
         self.env = env
         self.new_rows: Rows | None = None
         self._block = block
-        self._txn = cast(Transaction, txn)  # A function that locks is run only in a read-write transaction.
+        self._txn: Transaction = txn  # type: ignore[assignment]
+        """None for a snapshot, in which no function that locks is run."""
         self._view = view
         self._work = work
         self._fetch: tuple[Hashable, Callable[[], Awaitable[Any]]] | None = None

@@ -182,7 +182,7 @@ class Planner:
         if cached is not None and cached[0] is catalog.stamp and cached[1] == settings_version:
             return cached[2]
         executable = self.valid_plan(catalog, source)
-        if executable is None or executable.by_key is None or not source.fits(columns_of(executable)):
+        if executable is None or not executable.may_run_by_key or not source.fits(columns_of(executable)):
             return None
         source.keyed_plan = catalog.stamp, settings_version, executable
         return executable
@@ -208,6 +208,8 @@ class Planner:
         any.
         """
         if block is not None:
+            if block.catalog is None:
+                block.start_at_once()
             cached = self.cached_plan(source, block)
             return None if cached is None else cached[1]
         lease = self._services.leases.cached(None)

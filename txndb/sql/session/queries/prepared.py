@@ -13,6 +13,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import SqlType, array_of, type_by_oid
@@ -63,6 +64,7 @@ class PreparedStatement:
         "columns",
         "constrained",
         "created_us",
+        "keyed_plan",
         "name",
         "param_oids",
         "param_types",
@@ -81,6 +83,8 @@ class PreparedStatement:
         self.constrained: Sequence[ConstrainedParameter] = ()
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns that were described to the client, if any."""
+        self.keyed_plan: Executable | None = None
+        """The cached plan by key that an unnamed statement was described from."""
         self._charges: tuple[object, ...] = ()
 
     def count_in(self, holdings: Holdings, syntax_charges: MutableMapping[int, Charge]) -> None:
