@@ -141,18 +141,17 @@ def test_b3_failed_statement_writes_nothing_and_does_not_fail_its_batch(clients)
         INSERT.format(3, "c", 0, 1),
         INSERT.format(4, "c", 0, 1),
         INSERT.format(5, "e", 0, 9),
-        INSERT.format(1, "f", 0, 1),
         "UPDATE t SET v = v - 1 WHERE k = 2",
         INSERT.format(6, "g", 0, 2),
+        batched=2,
     )
-    # The duplicate of an existing key aborted the first attempt. The retry reused the same serial values.
-    assert outcomes == [3, "23505", "23503", "23505", "23514", 7]
-    assert clients.world.at(1, "SELECT k, name FROM t ORDER BY name") == [
-        (1, "a"),
-        (2, "b"),
-        (3, "c"),
-        (6, "g"),
-    ]
+    assert outcomes == [3, "23505", "23503", "23514", 6]
+    assert clients.world.at(1, "SELECT k FROM t ORDER BY name") == [(1,), (2,), (3,), (6,)]
+
+
+def test_batch_that_wrongly_assumed_a_new_key_runs_again_with_the_same_sequence_values(clients):
+    inserts = [INSERT.format(key, name, 0, 1) for key, name in ((3, "c"), (1, "d"), (5, "e"))]
+    assert clients.together(*inserts, batched=2) == [3, "23505", 5]
 
 
 def test_b2_statement_is_rerun_when_another_in_its_batch_changes_a_row_it_read(clients):

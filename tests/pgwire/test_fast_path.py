@@ -21,6 +21,7 @@ from txndb.resources.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
+from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.queries.portals import Portal
@@ -152,9 +153,9 @@ def test_fast_path_matches_the_regular_path_on_random_statements_and_pipelines(p
 @pytest.mark.slow
 def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, monkeypatch):
     _, _, (fast, regular) = pair
-    described = []
-    describe = FastPath.describe
-    monkeypatch.setattr(FastPath, "describe", lambda *args: described.append(args) or describe(*args))
+    tried = []
+    answer_at_once = FastPath.answer_at_once
+    monkeypatch.setattr(FastPath, "answer_at_once", lambda path: tried.append(path) or answer_at_once(path))
     rng = random.Random(2)
     for _ in range(120):
         requests = [request_for(rng, BEGIN), frontend.query("SAVEPOINT s")]
@@ -166,7 +167,7 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
             assert fast.ask(*part) == regular.ask(*part), requests
     everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
     assert fast.ask(everything) == regular.ask(everything)
-    assert len(described) > 150
+    assert len(tried) > 150
 
 
 @pytest.mark.parametrize("in_block", [False, True])
@@ -181,16 +182,17 @@ def test_fast_path_runs_statements_from_the_socket_callback_without_a_new_portal
     client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), *requests)
     if in_block:
         client.ask(frontend.query("BEGIN"))
-    allocated, callers, reuse = [], [], ExecContext.reuse
+    owner, name = (KeyedRun, "call") if in_block else (BatchedStatement, "start")
+    allocated, callers, start = [], [], getattr(owner, name)
 
     def record_callers(*args):
         callers.append({frame.f_code.co_name for frame, _ in traceback.walk_stack(sys._getframe())})
-        return reuse(*args)
+        return start(*args)
 
     with monkeypatch.context() as patch:
         # On a busy machine, admission control would defer statements to a later iteration of the event loop.
         patch.setattr(Scheduler, "may_run", lambda *_: True)
-        patch.setattr(ExecContext, "reuse", record_callers)
+        patch.setattr(owner, name, record_callers)
         for kind in (ExecContext, Portal):
             patch.setattr(kind, "__init__", lambda self, *_: allocated.append(self))
         for request in requests * 5:

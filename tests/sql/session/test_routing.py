@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
+from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.session import pipelines
-from txndb.sql.session.execution import Execution
 from txndb.sql.session.routing import Route
 
 BY_KEY = "UPDATE t SET b = b + 1 WHERE a = 1"
@@ -63,26 +63,17 @@ def test_failed_block_takes_no_shortcut():
     run_async(run())
 
 
-def test_batches_and_sets_start_their_plans_in_an_execution(monkeypatch):
-    started = []
-
-    def record(method):
-        def recorded(execution, work):
-            started.append((method.__name__, hasattr(execution, "block")))
-            return method(execution, work)
-
-        monkeypatch.setattr(Execution, method.__name__, recorded)
-
+def test_batches_blocks_and_sets_run_a_statement_by_key_without_the_general_executor(monkeypatch):
     async def run():
         session = await session_with_table()
         await session.execute(BY_KEY)
         prepared = await session.prepare("p", BY_KEY)
-        record(Execution.run)
-        record(Execution.try_as_set)
-        await session.execute(BY_KEY)
-        assert [len(results) async for results in pipelines.run(session, prepared, [(), ()])] == [2]
-        await session.sync()
-        assert started == [("run", False), ("try_as_set", True)]
-        assert await rows(session, "SELECT b FROM t") == [(4,)]
+        with monkeypatch.context() as patch:
+            patch.delattr(ModifyTable, "write")
+            for sql in (BY_KEY, "BEGIN", BY_KEY, "COMMIT"):
+                await session.execute(sql)
+            assert [len(results) async for results in pipelines.run(session, prepared, [(), ()])] == [2]
+            await session.sync()
+        assert await rows(session, "SELECT b FROM t") == [(5,)]
 
     run_async(run())

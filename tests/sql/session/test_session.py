@@ -403,6 +403,9 @@ class _Stalled:
 
     timestamp = None
 
+    def get_at_once(self, keys: Any) -> None:
+        return None
+
     async def get(self, keys: Any, lock: Any = None) -> Any:
         self.reached.set()
         await asyncio.Event().wait()

@@ -127,6 +127,10 @@ class FakeSession:
         """Do nothing, because only messages close this session's portals."""
 
     @property
+    def context(self):
+        return self
+
+    @property
     def settings_version(self):
         return tuple(self.parameters.values())
 

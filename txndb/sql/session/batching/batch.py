@@ -271,11 +271,15 @@ class WriteBatch(StatementBatch):
         if (result := statement.result) is None:
             if statement.must_run_alone:
                 self._send_alone(statement)
-        elif self._published_keys and not self._published_keys.isdisjoint(result.writes):
-            self._postponed.append(statement)  # The stream must show the version that it would replace (X10).
+        elif self._published_keys and self._repeats_published_row(result):
+            self._postponed.append(statement)
         else:
             self._take_effect(statement, result)
         return False
+
+    def _repeats_published_row(self, result: Outcome) -> bool:
+        """Whether a statement would replace a version of this batch, which the stream must show (rule X10)."""
+        return not self._published_keys.isdisjoint(result.writes)
 
     def _assume_absent(self, statement: BatchedStatement, keys: Sequence[bytes]) -> bool:
         """Try to let a plain INSERT skip reading `keys`, by assuming that they do not exist. Return whether it may.

@@ -208,7 +208,8 @@ class Planner:
         any.
         """
         if block is not None:
-            if block.catalog is None:
+            # Parsing a query starts the transaction, but parsing SET TRANSACTION must not.
+            if block.catalog is None and self._services.plans.get(source.text) is not None:
                 block.start_at_once()
             cached = self.cached_plan(source, block)
             return None if cached is None else cached[1]
