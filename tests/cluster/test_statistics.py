@@ -8,6 +8,7 @@ from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import STATISTICS
 from txndb.errors import SnapshotTooOldError, TxndbError
 from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.resources.scheduler import Scheduler
 from txndb.sql.statistics import service
 
 FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
@@ -169,3 +170,27 @@ def test_failed_auto_analyze_backs_off_to_stay_within_its_time_budget(world, mon
     assert len(attempts) == 1
     world.wait(8)
     assert len(attempts) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_busy", "gap_s_min", "gap_s_max"), [(False, 0, 5), (True, 20, 30)])
+def test_busy_node_pauses_between_automatic_analyses(world, monkeypatch, is_busy, gap_s_min, gap_s_max):
+    world.at(1, "CREATE TABLE u (LIKE t)", FILL.format(1, 200), "INSERT INTO u TABLE t", "ANALYZE")
+    world.wait(10)
+    began_s = []
+    analyze = service.StatisticsService.analyze
+
+    async def analyze_for_a_second(*args, **options):
+        began_s.append(world.loop.now_us / 1e6)
+        await asyncio.sleep(1)
+        return await analyze(*args, **options)
+
+    monkeypatch.setattr(service.StatisticsService, "analyze", analyze_for_a_second)
+    monkeypatch.setattr(Scheduler, "foreground_us", lambda _: world.loop.now_us * is_busy)
+    for number in (2, 3):
+        monkeypatch.setattr(world.node(number).sql.statistics.refresher, "on_time", lambda: None)
+    world.wait(2)
+    world.at(1, "UPDATE t SET v = v + 1", "UPDATE u SET v = v + 1")
+    world.wait(50)
+    first_s, second_s = began_s
+    assert gap_s_min <= second_s - first_s < gap_s_max

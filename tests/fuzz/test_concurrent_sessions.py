@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -35,6 +36,17 @@ def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
 @pytest.mark.slow
 def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -> None:
+    histories = [run_script(replace(generate(seed), has_shortcuts=setting)) for setting in (True, False)]
+    assert [history.failure for history in histories] == ["", ""]
+    with_shortcuts, without = (
+        [(event.step, event.reply) for event in history.events] for history in histories
+    )
+    assert with_shortcuts == without
 
 
 @pytest.mark.parametrize(("canary", "seed"), [("K11", 138), ("D11", 188), ("D11-parent", 214)])

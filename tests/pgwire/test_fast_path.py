@@ -238,6 +238,22 @@ def test_error_in_the_parse_of_a_cached_statement_fails_the_block_and_keeps_the_
     assert client.ask(frontend.query("ROLLBACK"))[0][-1] == (b"Z", b"I")
 
 
+def test_repeated_unnamed_statement_follows_changes_of_its_table_and_of_the_search_path(pair):
+    _, _, (fast, regular) = pair
+    select = frontend.parse("", STATEMENTS[0]) + frontend.bind("", "", [b"1"])
+    select += frontend.describe("P", "") + frontend.execute("") + SYNC
+    for change in (
+        "INSERT INTO t (k) VALUES (1)",
+        "BEGIN",
+        "ALTER TABLE t ADD extra int DEFAULT 5",
+        "ROLLBACK",
+        "CREATE SCHEMA other; CREATE TABLE other.t AS SELECT 1 AS k; SET search_path = other",
+        "DROP TABLE t",
+    ):
+        for request in (frontend.query(change), select, select, select):
+            assert fast.ask(request) == regular.ask(request), change
+
+
 def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair):
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.statements import recorded_section, run_in_empty_database
@@ -23,6 +24,7 @@ from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
 SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
+FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
 
 
 @pytest.fixture(scope="module")
@@ -54,9 +56,22 @@ def _alike(first: wire.Outcome, second: wire.Outcome) -> bool:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(("path", "name"), SECTIONS, ids=[f"{path.stem}-{name}" for path, name in SECTIONS])
+@pytest.mark.parametrize(
+    ("path", "name", "shortcuts"),
+    [pytest.param(path, name, "on", id=f"{path.stem}-{name}") for path, name in SECTIONS]
+    + [
+        pytest.param(path, name, "off", id=f"{path.stem}-{name} without shortcuts", marks=pytest.mark.slow)
+        for path, name in SECTIONS
+        if path.stem in FILES_WITH_STATEMENTS_BY_KEY
+    ],
+)
 def test_statements_match_postgres(
-    path: Path, name: str, postgres_records: Records, postgres_mode: Mode, request: pytest.FixtureRequest
+    path: Path,
+    name: str,
+    shortcuts: str,
+    postgres_records: Records,
+    postgres_mode: Mode,
+    request: pytest.FixtureRequest,
 ) -> None:
     statements = dict(wire.read(path))[name]
     record_name = re.sub(r"\W+", "_", name.lower())
@@ -64,7 +79,10 @@ def test_statements_match_postgres(
     if postgres_mode is not Mode.READ:
         return  # This mode only checks or rewrites the record.
     node_fixture = "spilling_node_url" if path.stem == "spilling_writes" else "node_url"
-    actual = run_in_empty_database(request.getfixturevalue(node_fixture), statements)
+    url = request.getfixturevalue(node_fixture)
+    if shortcuts == "off":
+        url = make_conninfo(url, options="-c txndb.batch_statements=off")
+    actual = run_in_empty_database(url, statements)
     problems: list[str] = []
     for statement in statements:
         modes = statement.modes

@@ -127,11 +127,11 @@ def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> Non
 
 
 def test_multi_key_get_matches_single_key_gets(engine: Engine) -> None:
-    write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 2)))
+    write(engine, *(("put", b"%03d" % i, b"v" * (i % 3)) for i in range(0, 900, 2)))
     rng = random.Random(1)
-    for count in (0, 1, 3, 16, 20, 200):
-        keys = [b"%03d" % at for at in rng.choices(range(110), k=count)]
-        for ordered in (keys, sorted(keys)):
+    for count in (0, 1, 3, 4, 20, 40, 200, 600):
+        keys = [b"%03d" % at for at in rng.choices(range(110, 950), k=count)]
+        for ordered in (keys, sorted(keys), [b"%03d" % at for at in range(50)] + sorted(keys)):
             assert list(engine.get_all(ordered)) == [engine.get(key) for key in ordered]
 
 

@@ -183,6 +183,9 @@ def test_damaged_block_raises_instead_of_ending_the_scan_early(tmp_path: Path) -
     with pytest.raises(CorruptionError, match="is damaged: Corruption"):
         for number in range(4000):
             assert engine.get(b"%06d" % number) is not None
+    for step in (1, 7, -1):
+        with pytest.raises(CorruptionError, match="is damaged: Corruption"):
+            list(engine.get_all([b"%06d" % number for number in range(4000)[::step]]))
     engine.close()
 
 

@@ -77,6 +77,13 @@ def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: i
             assert max(timestamps[key] for key in keys) <= page.max_version_ts <= ts
 
 
+def check_newest_values(engine: VersionedEngine, keys: list[bytes], now: int) -> None:
+    values, newest_ts = mvcc.get_all(engine, keys, now, 1 << 20)
+    newest_values, bound_ts = mvcc.get_newest(engine, keys, 1 << 20, now)
+    assert newest_values == values
+    assert newest_ts <= bound_ts <= (now if None in values else newest_ts)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restarts_and_gc(
@@ -100,6 +107,7 @@ def test_versioned_engine_matches_a_plain_engine_across_layout_migration_restart
             if rng.random() < 0.1:
                 engine = VersionedEngine(physical)
             check_reads(rng, engine, plain, now - rng.choice((0, 1, 2, 3, 10)))
+            check_newest_values(engine, rng.choices(KEYS, k=2), now)
         assert engine.is_migrated
 
 

@@ -67,6 +67,14 @@ def end_process(error: BaseException) -> None:
     os._exit(EXIT_FATAL)
 
 
+def stop_tracking_generators() -> None:
+    """Keep the running loop from registering each async generator, which costs a query several percent.
+
+    The loop needs that only to close unfinished generators when it ends. One that is dropped earlier is still closed.
+    """
+    sys.set_asyncgen_hooks(firstiter=None)
+
+
 def exception_handler(
     fatal: Callable[[BaseException], None],
 ) -> Callable[[asyncio.AbstractEventLoop, dict[str, Any]], None]:

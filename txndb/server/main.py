@@ -40,7 +40,14 @@ from txndb.releases.versions import RELEASE
 from txndb.server.config import WILDCARD_HOSTS, ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
-from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, exception_handler, stderr_event
+from txndb.server.environment import (
+    LAST_LINES,
+    RealEnvironment,
+    end_process,
+    exception_handler,
+    stderr_event,
+    stop_tracking_generators,
+)
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
@@ -446,6 +453,7 @@ async def serve(
     """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))
+    stop_tracking_generators()
     asked_to_stop = asyncio.Event()
     signals = count()
 

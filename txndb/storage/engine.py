@@ -83,7 +83,10 @@ class Engine(Reader, Protocol):
         """Return a cursor over the keys below `end`."""
 
     def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
-        """Yield the value of each key, which is fastest if they are sorted. Do not write during the iteration."""
+        """Yield the value of each key, which is fastest if they are sorted. Do not write during the iteration.
+
+        All values may be in memory at once, so they must be small.
+        """
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""

@@ -212,12 +212,17 @@ def get_newest(
     values: list[bytes | None] = []
     newest_ts = 0
     for key in keys:
-        entry = engine.physical.get(LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01")
+        live_key = LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01"
+        entry = engine.physical.get(live_key)
         if entry is None:
             value = None
             version_ts = min(engine.deletions.newest_ts, written_ts)
         elif entry == IN_HISTORY:
-            value, version_ts = get(engine, key)
+            entry = _look_up(
+                engine.physical.cursor(versions_end(live_key)), live_key, stamp_of(TIMESTAMP_MAX)
+            )
+            value = decode_value(entry[8:]) if entry[8:] else None
+            version_ts = timestamp_of(entry)
         else:
             value = entry[8:] if entry[8] else entry[9:]
             version_ts = timestamp_of(entry)

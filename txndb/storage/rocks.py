@@ -89,8 +89,12 @@ rewrites all of the next level.
 """
 BULK_S: Final = 4.0
 """A memtable that fills within this many seconds indicates a bulk load."""
-CURSOR_KEYS_MIN: Final = 16
-"""From this many sorted keys on, one cursor is faster than a point read for each."""
+MULTI_GET_KEYS_MIN: Final = 4
+MULTI_GET_KEYS_MAX: Final = 256
+CURSOR_KEYS_MIN: Final = 32
+"""From this many sorted keys on, a cursor is tried. It is three times faster than RocksDB's MultiGet if the keys are
+adjacent, and four times slower if each needs a seek.
+"""
 COVERED_GAPS_MAX: Final = 512
 """The most gaps that one memtable covers. RocksDB sorts a memtable's range deletions again after each new one."""
 FLUSH_GAPS: Final = 64
@@ -152,9 +156,17 @@ class RocksEngine:
         return RocksCursor(self, self._db, end, reports_gaps=self._covered_gaps < COVERED_GAPS_MAX)
 
     def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
-        if len(keys) < CURSOR_KEYS_MIN or not all(map(le, keys, keys[1:])):
+        if len(keys) < MULTI_GET_KEYS_MIN:
             return map(self.get, keys)
-        return self.cursor(keys[-1] + b"\0").get_all(keys)
+        values: list[bytes | None] = []
+        if len(keys) >= CURSOR_KEYS_MIN and all(map(le, keys, keys[1:])):
+            values = self.cursor(keys[-1] + b"\0").get_adjacent(keys)
+        try:
+            for first in range(len(values), len(keys), MULTI_GET_KEYS_MAX):
+                values += self._db.get(keys[first : first + MULTI_GET_KEYS_MAX])  # type: ignore[arg-type]
+        except Exception as error:  # the binding raises plain Exception
+            raise self.report_read_failure(error) from error
+        return iter(values)
 
     def cross_gap(self, start: bytes, end: bytes, *, reverse: bool) -> bytes | None:
         """Return the first key in [start, end), or the last one with `reverse`, and cover the deleted keys on the way

@@ -18,6 +18,8 @@ from txndb.storage.engine import Pair
 GAP_ENTRIES_MIN: Final = 128
 """The number of markers and overwritten values at which an iterator gives up. Stepping over them takes about 15 µs."""
 STEPS_BEFORE_SEEK: Final = 4
+KEYS_PER_SEEK_MIN: Final = 5
+"""With fewer keys for each seek, point reads are faster than a cursor."""
 
 
 class CursorOwner(Protocol):
@@ -82,19 +84,28 @@ class RocksCursor:
         value: bytes = self._at.value()
         return value
 
-    def get_all(self, keys: Sequence[bytes]) -> Iterator[bytes | None]:
-        """Yield the values of ascending keys below the cursor's end. Consecutive keys take one step each."""
+    def get_adjacent(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return the values of ascending keys below the cursor's end. Consecutive keys take one step each.
+
+        It stops early, and returns only the first values, once the keys turn out to be scattered.
+        """
         key_here = self._at.key
         value = self._at.value
         step = self._at.next
+        values: list[bytes | None] = []
+        seek_count = 0
         current = self.seek(keys[0])
         for key in keys:
             if current < key:
                 step()
                 current = key_here() or self._resume(current + b"\0")
                 if current < key:
+                    seek_count += 1
+                    if seek_count > 1 + len(values) // KEYS_PER_SEEK_MIN:
+                        break
                     current = self.seek(key)
-            yield value() if current == key else None
+            values.append(value() if current == key else None)
+        return values
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         return self._backward(start, end) if reverse else self._forward(start, end)

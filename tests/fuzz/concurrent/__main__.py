@@ -9,6 +9,7 @@ import argparse
 import sys
 from collections import Counter
 from contextlib import ExitStack
+from dataclasses import replace
 
 from tests.fuzz.concurrent.conflicts import UNCONFIRMED_DEADLOCK
 from tests.fuzz.concurrent.generate import colocated, generate
@@ -34,6 +35,7 @@ def _options() -> argparse.Namespace:
         "--canary", action="append", default=[], choices=sorted(BROKEN), metavar="RULE", help="disable a rule"
     )
     parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")
+    parser.add_argument("--no-shortcuts", action="store_true", help="set txndb.batch_statements = off")
     parser.add_argument("--verbose", action="store_true", help="also print the histories that do not fail")
     return parser.parse_args()
 
@@ -47,7 +49,7 @@ def main() -> int:
         url = options.postgres or stack.enter_context(temporary_postgres())
         oracle = stack.enter_context(connect(url))
         for seed in options.seeds:
-            script = generate(seed)
+            script = replace(generate(seed), has_shortcuts=not options.no_shortcuts)
             trial = Trial(oracle, colocated(script, seed) if options.colocated else script, options.canary)
             verdicts[trial.verdict.kind] += 1
             conflicts.update(trial.verdict.conflicts)

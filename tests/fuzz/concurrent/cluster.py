@@ -45,6 +45,7 @@ class _Run:
             self._sessions[client] = world.connect(node)
             world.execute(self._sessions[client], f"SET default_transaction_isolation = '{script.isolation}'")
             world.execute(self._sessions[client], f"SET txndb.reader_yield_after = {script.reader_yield_ms}")
+            world.execute(self._sessions[client], f"SET txndb.batch_statements = {script.has_shortcuts}")
         self._unsent = list(script.steps)
 
     async def run(self) -> None:

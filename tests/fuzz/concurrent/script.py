@@ -58,6 +58,8 @@ class Script:
     """The memory of one statement and of one transaction on txndb, or 0 for the defaults."""
     reader_yield_ms: int = 0
     """The value of `txndb.reader_yield_after` on txndb."""
+    has_shortcuts: bool = True
+    """The value of `txndb.batch_statements`. Without it, the general executor runs the statements by key too."""
 
     @property
     def pauses(self) -> list[str]:

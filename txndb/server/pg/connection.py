@@ -840,7 +840,7 @@ class PgConnection:
             if self._hand_over is not None and type(rows) is ArrowRows:
                 self._hand_over(rows, shape.encode)
                 out.append(backend.parameter_status(backend.HANDED_OVER, ""))
-            elif len(rows) <= ROWS_PER_CHUNK and not shape.has_structure:
+            elif len(rows) <= ROWS_PER_CHUNK and shape.is_quick(rows):
                 chunk = shape.encode(rows)
                 out.append(chunk)
                 if len(chunk) >= OUT_BYTES_FLUSH:

@@ -23,7 +23,6 @@ from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
-from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.session.api import Result
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
@@ -31,8 +30,6 @@ from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
-QUICK_BYTES_MAX: Final = 16 * 1024
-"""Larger rows with arrays or records are encoded with yield points."""
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +141,7 @@ class FastPath:
                 if self._message_count > 1
                 else self._codecs.shape(result.columns, (), self._session)
             )
-            if shape is None or (shape.has_structure and rows_bytes(result.rows) > QUICK_BYTES_MAX):
+            if shape is None or not shape.is_quick(result.rows):
                 return None
             rows = shape.encode(result.rows)
         except Exception:  # noqa: BLE001 - see the docstring

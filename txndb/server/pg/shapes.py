@@ -21,11 +21,15 @@ from txndb.pgwire import backend
 from txndb.primitives.datum import Datum
 from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transcoding_for
 from txndb.server.pg.contract import Decoder, TypeIO
+from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import HSTORE, RECORD, find_type
 
 CACHE_ENTRIES_MAX: Final = 1024
+QUICK_ROWS_MAX: Final = 32
+QUICK_BYTES_MAX: Final = 32 * 1024
+"""More or larger rows with arrays or records are encoded with yield points."""
 _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
 """Encoders raise these for a value that is not of their type."""
 
@@ -43,6 +47,12 @@ class Shape:
         self.reads_names = reads_names
         self.description = description
         self._encode = encode
+
+    def is_quick(self, rows: Sequence[Sequence[Datum]]) -> bool:
+        """Return whether a few rows can be encoded without yield points."""
+        if not self.has_structure:
+            return True
+        return len(rows) <= QUICK_ROWS_MAX and sum(map(value_bytes, rows)) <= QUICK_BYTES_MAX
 
     def encode(self, rows: Sequence[Sequence[Datum]]) -> bytes:
         """Return the DataRow messages of rows. Raise `InternalError` for a value that is not of its column's type."""

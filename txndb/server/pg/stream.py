@@ -129,14 +129,15 @@ class PgStream(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
+        self._loop = (
+            asyncio.get_running_loop()
+        )  # Python 3.11 makes a system call each time that it looks for it.
         self._consumer.on_open(self._transport)
         if (sock := transport.get_extra_info("socket")) is not None:
             self._schedule_liveness_check(sock)
 
     def _schedule_liveness_check(self, sock: socket.socket) -> None:
-        self._liveness_timer = asyncio.get_running_loop().call_later(
-            silence.LOOK_S, self._check_liveness, sock
-        )
+        self._liveness_timer = self._loop.call_later(silence.LOOK_S, self._check_liveness, sock)
 
     def _check_liveness(self, sock: socket.socket) -> None:
         assert self._transport is not None
@@ -271,7 +272,7 @@ class PgStream(asyncio.Protocol):
                 assert self._transport is not None
                 self._transport.resume_reading()
             self._consumer.before_wait()
-        self._waiter = Wakeup()
+        self._waiter = Wakeup(loop=self._loop)
         await self._waiter
         self._waiter = None
 
@@ -330,21 +331,21 @@ class PgStream(asyncio.Protocol):
             self._transport.write(last)
         self._transport.close()
         if self.writing_paused:  # A transport stays open until it has sent its buffer.
-            asyncio.get_running_loop().call_later(self._unread_s, self._transport.abort)
+            self._loop.call_later(self._unread_s, self._transport.abort)
 
     def limit_unread(self) -> None:
         """Stop waiting for a client that does not read, because its session has to end."""
         self._unread_s = min(self._unread_s, TERMINATED_UNREAD_S)
         timeout = self._unread_timeout
         if timeout is not None and not timeout.expired():
-            timeout.reschedule(asyncio.get_running_loop().time() + self._unread_s)
+            timeout.reschedule(self._loop.time() + self._unread_s)
 
     async def drain(self) -> None:
         """Wait until the client has read enough. Disconnect it if it leaves the response unread for too long."""
         try:
             async with asyncio.timeout(self._unread_s) as self._unread_timeout:
                 while self.writing_paused and not self.gone:
-                    self._drained = asyncio.get_running_loop().create_future()
+                    self._drained = self._loop.create_future()
                     await self._drained
                     self._drained = None
         except TimeoutError:

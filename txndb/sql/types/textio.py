@@ -242,10 +242,6 @@ def format_text(sql_type: SqlType, value: Datum, ctx: EvalContext = DEFAULT_CONT
     return text_formatter(sql_type, ctx)(value)
 
 
-def _encode_int(value: int) -> bytes:
-    return b"%d" % value
-
-
 _ENCODERS: Final[dict[int, Callable[[Datum], bytes]]] = {
     BOOL.oid: {True: b"t", False: b"f"}.__getitem__,
     BYTEA.oid: lambda value: b"\\x" + value.hex().encode(),
@@ -263,7 +259,7 @@ def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
         return found
     formatter = text_formatter(sql_type, ctx)
     if formatter is str:
-        return _encode_int
+        return b"%d".__mod__
     if formatter is format_identity:
         return str.encode
     return lambda value: formatter(value).encode()

@@ -150,15 +150,16 @@ _cached_date: Final = lru_cache(maxsize=4096)(format_date)
 
 
 _TWO_DIGITS: Final = [f"{number:02d}" for number in range(60)]
+_MINUTES_AND_SECONDS: Final = [f"{minute}:{second}" for minute in _TWO_DIGITS for second in _TWO_DIGITS]
 
 
 def format_time(time_us: int) -> str:
     """HH:MM:SS[.ffffff] with trailing zeros dropped."""
-    seconds, micro = divmod(time_us, SECOND_US)
-    minutes, second = divmod(seconds, 60)
-    hour, minute = divmod(minutes, 60)
-    text = f"{_TWO_DIGITS[hour] if 0 <= hour < 60 else hour}:{_TWO_DIGITS[minute]}:{_TWO_DIGITS[second]}"
-    return f"{text}.{str(micro).zfill(6).rstrip('0')}" if micro else text
+    seconds = time_us // SECOND_US
+    hour = seconds // 3600
+    text = f"{_TWO_DIGITS[hour] if 0 <= hour < 60 else hour}:{_MINUTES_AND_SECONDS[seconds % 3600]}"
+    micro = time_us % SECOND_US
+    return f"{text}.{str(SECOND_US + micro)[1:].rstrip('0')}" if micro else text
 
 
 def format_timestamp(stamp_us: int) -> str:

@@ -1,0 +1,224 @@
+"""Statements by key (rule B8) behave as in the general executor, which `txndb.batch_statements = off` selects."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.errors import TxndbError
+from txndb.sql.executor.by_key.run import KeyedRun
+from txndb.txn.routing import Sender
+
+LEASEHOLDER, OTHER_NODE = 1, 2
+SCHEMA = (
+    "CREATE TABLE kinds (id int PRIMARY KEY, label text UNIQUE)",
+    "CREATE TABLE owners (id int PRIMARY KEY, name text UNIQUE, note text)",
+    """CREATE TABLE items (
+        owner int REFERENCES owners, id int, kind int REFERENCES kinds, code text,
+        amount int DEFAULT 1 CHECK (amount < 9), serial_no serial,
+        twice int GENERATED ALWAYS AS (2 * amount) STORED, tags int[],
+        PRIMARY KEY (owner, id), UNIQUE (owner, code))""",
+    "CREATE INDEX ON items (owner, amount) WHERE amount > 1",
+    "CREATE INDEX ON items (owner, lower(code))",
+    """CREATE TABLE links (
+        id int PRIMARY KEY, next int REFERENCES links, owner int REFERENCES owners DEFERRABLE INITIALLY DEFERRED,
+        tags int[])""",
+    "CREATE INDEX ON links USING gin (tags)",
+    "INSERT INTO kinds VALUES (0, '0'), (1, '1'), (2, '2')",
+    "INSERT INTO owners VALUES (0, '0'), (1, '1'), (2, '2')",
+)
+LAYOUTS = {
+    "one range": (),
+    "split": ("ALTER TABLE items SPLIT AT VALUES (1)", "ALTER TABLE owners SPLIT AT VALUES (2)"),
+    "co-located": (
+        "CREATE TABLESPACE g WITH (bucket_count = 2)",
+        "ALTER TABLE owners SET TABLESPACE g",
+        "ALTER TABLE items SET TABLESPACE g",
+        "ALTER TABLE kinds SET TABLESPACE txndb_reference",
+    ),
+}
+STATEMENTS = (
+    "SELECT * FROM items WHERE owner = ? AND id = ?",
+    "SELECT 6 / (amount - ?) FROM items WHERE owner = ? AND code = ?::text",
+    "SELECT id FROM items WHERE owner = ? AND id = ? AND amount > ? FOR UPDATE",
+    "SELECT id FROM items WHERE owner = ? AND id = ? FOR SHARE",
+    "SELECT id FROM owners WHERE id = ? FOR KEY SHARE",
+    "SELECT id, amount FROM items WHERE owner = ? AND id >= ? ORDER BY id LIMIT 2",
+    "SELECT id, amount FROM items WHERE owner = ? ORDER BY id DESC LIMIT 2 OFFSET 1",
+    "SELECT name FROM owners WHERE id IN (?, ?, ?) ORDER BY id",
+    "SELECT label FROM kinds WHERE id = ?",
+    "SELECT id FROM kinds WHERE label = ?::text",
+    "INSERT INTO owners VALUES (?, ?::text, repeat('x', 400 * ?))",
+    "INSERT INTO items (owner, id, kind, code) VALUES (?, ?, ?, ?::text) RETURNING serial_no, twice",
+    "INSERT INTO items (owner, id, amount) VALUES (?, ?, 3 * ?), (?, ?, DEFAULT)",
+    "INSERT INTO items (owner, id, code) VALUES (?, ?, ?::text) ON CONFLICT DO NOTHING RETURNING id",
+    """INSERT INTO items (owner, id, kind) VALUES (?, ?, ?), (?, ?, 0) ON CONFLICT (owner, id)
+        DO UPDATE SET amount = items.amount + 2, kind = excluded.kind WHERE items.amount < 6
+        RETURNING amount, xmax = 0""",
+    """INSERT INTO items (owner, id, code) VALUES (?, ?, ?::text) ON CONFLICT (owner, code)
+        DO UPDATE SET id = excluded.id RETURNING id""",
+    "INSERT INTO links VALUES (?, ?, ?, ARRAY[?, ?]::int[])",
+    "UPDATE items SET amount = amount + ? WHERE owner = ? AND id = ? RETURNING twice",
+    "UPDATE items SET code = ?::text, kind = ? WHERE owner = ? AND id = ? AND amount < 4",
+    "UPDATE items SET owner = ?, id = ? WHERE owner = ? AND id = ?",
+    "UPDATE items SET amount = ? WHERE owner = ? AND code = ?::text RETURNING id",
+    "UPDATE owners SET name = ?::text, note = repeat('y', 400 * ?) WHERE id = ? RETURNING length(note)",
+    "UPDATE links SET next = ?, owner = ?, tags = ARRAY[?]::int[] WHERE id = ?",
+    "DELETE FROM items WHERE owner = ? AND id = ? RETURNING code",
+    "DELETE FROM items WHERE owner = ? AND code = ?::text AND amount > 1",
+    "DELETE FROM links WHERE id = ?",
+    "DELETE FROM owners WHERE id = ? + 2",
+)
+STEPS = ("SAVEPOINT s", "ROLLBACK TO s", "SET CONSTRAINTS ALL IMMEDIATE")
+CONTENTS = (
+    "SELECT * FROM owners ORDER BY id",
+    "SELECT * FROM items ORDER BY owner, id",
+    "SELECT * FROM links ORDER BY id",
+    "SET enable_seqscan = off",
+    "SELECT owner, amount FROM items WHERE amount > 1 AND owner = 1 ORDER BY owner, amount",
+    "SELECT id FROM items WHERE owner = 1 AND lower(code) > '' ORDER BY id",
+    "SELECT id FROM links WHERE tags && '{0, 2}' ORDER BY id",
+)
+
+
+def draw_statement(rng):
+    sql = rng.choice(STATEMENTS)
+    params = []
+    has_params = rng.random() < 0.5
+    while "?" in sql:
+        value = rng.choice((0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 3, None))
+        if has_params:
+            params.append(value)
+        text = f"${len(params)}::int" if has_params else "NULL::int" if value is None else str(value)
+        sql = sql.replace("?", text, 1)
+    return sql, tuple(params)
+
+
+def draw_script(seed, transactions):
+    rng = Random(seed)
+    for _ in range(transactions):
+        if rng.random() < 0.3:
+            yield draw_statement(rng)
+            continue
+        level = rng.choice(("READ COMMITTED", "SERIALIZABLE", "REPEATABLE READ"))
+        yield f"BEGIN ISOLATION LEVEL {level}" + ", READ ONLY" * (rng.random() < 0.1), ()
+        yield "SAVEPOINT s", ()
+        for _ in range(rng.randint(1, 8)):
+            yield (rng.choice(STEPS), ()) if rng.random() < 0.1 else draw_statement(rng)
+        yield rng.choice(("COMMIT", "COMMIT", "COMMIT", "ROLLBACK")), ()
+    for sql in CONTENTS:
+        yield sql, ()
+
+
+def connect(layout, gateway, setting="on"):
+    world = LeaseWorld()
+    world.at(LEASEHOLDER, *SCHEMA, *LAYOUTS[layout])
+    world.wait(3)
+    connection = world.connect(gateway)
+    world.execute(connection, f"SET txndb.batch_statements = {setting}")
+    return world, connection
+
+
+def replies(script, layout, gateway, setting):
+    """Run a script on a new cluster. Return each statement's reply, with the locks that its transaction then holds."""
+    world, connection = connect(layout, gateway, setting)
+
+    async def reply(sql, params):
+        try:
+            result = await connection.execute(sql, params)
+        except TxndbError as error:
+            if connection.in_transaction:
+                await connection.execute("ROLLBACK TO s")
+            return sql, params, error.code, error.message, error.detail
+        block = connection._node_session.transactions.current
+        txn = block and block.txn
+        return sql, params, result.tag, list(result.rows), txn and sorted(txn.attempt.footprint.exclusive)
+
+    return [world.run(reply(*step)) for step in script]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_random_statements_give_the_replies_and_locks_of_the_general_executor(layout, gateway, monkeypatch):
+    script = list(draw_script(f"{layout} {gateway}", 80))
+    successes = Counter()
+    call = KeyedRun.call
+
+    def counted_call(run):
+        outcome = call(run)
+        successes[setting] += outcome is not None
+        return outcome
+
+    monkeypatch.setattr(KeyedRun, "call", counted_call)
+    answers = []
+    for setting in ("on", "off"):
+        answers.append(replies(script, layout, gateway, setting))
+    for by_key, general in zip(*answers, strict=True):
+        assert by_key == general
+    assert successes["on"] > 100 + successes["off"]
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
+@pytest.mark.parametrize(
+    ("gateway", "requests"), [(LEASEHOLDER, 0), (OTHER_NODE, 1)], ids=["local", "remote"]
+)
+def test_statement_needs_one_request_only_if_its_lease_is_remote(gateway, requests, level, monkeypatch):
+    world, connection = connect("one range", gateway)
+    statements = (
+        "SELECT note FROM owners WHERE id = 0",
+        "UPDATE owners SET note = 'a' WHERE id = 1",
+        "INSERT INTO items (owner, id, kind, code) VALUES (2, 1, 1, 'a')",
+        "INSERT INTO links VALUES (1) ON CONFLICT (id) DO UPDATE SET tags = '{}'",
+        "DELETE FROM items WHERE owner = 0 AND id = 0",
+    )
+    world.execute(connection, "INSERT INTO items VALUES (0, 0)")
+    world.execute(connection, "BEGIN", *statements, "ROLLBACK", f"BEGIN ISOLATION LEVEL {level}")
+    sent = []
+    send = Sender.send
+    monkeypatch.setattr(Sender, "send", lambda *args, **options: sent.append(args) or send(*args, **options))
+    for sql in statements:
+        sent.clear()
+        world.execute(connection, sql)
+        assert len(sent) == requests, sql
+
+
+def test_statement_that_waits_for_a_lock_sees_the_committed_row_and_obeys_its_timeout():
+    world, connection = connect("one range", LEASEHOLDER)
+    append = "UPDATE owners SET note = concat(note, 'x') WHERE id = 1 RETURNING note"
+    holder = world.connect(LEASEHOLDER)
+    world.execute(holder, append, "BEGIN", append)
+    world.execute(
+        connection, "BEGIN ISOLATION LEVEL READ COMMITTED", "SAVEPOINT s", "SET statement_timeout = 100"
+    )
+    with pytest.raises(TxndbError, match="statement timeout"):
+        world.execute(connection, append)
+    world.execute(connection, "ROLLBACK TO s")
+    waiting = world.start(connection.execute(append))
+    world.wait(0.2)
+    assert not waiting.done()
+    world.execute(holder, "COMMIT")
+    assert world.finish(waiting).rows == [("xxx",)]
+
+
+def test_statement_is_refused_once_its_privilege_is_revoked_and_obeys_a_new_policy():
+    world, connection = connect("one range", LEASEHOLDER)
+    world.at(OTHER_NODE, "CREATE ROLE clerk", "GRANT SELECT, UPDATE ON owners TO clerk")
+    block = ("BEGIN", "UPDATE owners SET note = 'a' WHERE id = 1 RETURNING id")
+    world.execute(connection, "SET ROLE clerk", *block, "COMMIT")
+    assert world.execute(connection, *block) == [(1,)]
+    world.execute(connection, "COMMIT")
+    world.at(
+        OTHER_NODE,
+        "ALTER TABLE owners ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY p ON owners USING (name = '2')",
+    )
+    for _ in range(2):
+        assert world.execute(connection, *block) == []
+        world.execute(connection, "COMMIT")
+    world.at(OTHER_NODE, "REVOKE UPDATE ON owners FROM clerk")
+    with pytest.raises(TxndbError, match="permission denied"):
+        world.execute(connection, *block)
