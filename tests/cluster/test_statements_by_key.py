@@ -173,9 +173,9 @@ def test_statement_needs_one_request_only_if_its_lease_is_remote(gateway, reques
         "UPDATE owners SET note = 'a' WHERE id = 1",
         "INSERT INTO items (owner, id, kind, code) VALUES (2, 1, 1, 'a')",
         "INSERT INTO links VALUES (1) ON CONFLICT (id) DO UPDATE SET tags = '{}'",
-        "DELETE FROM items WHERE owner = 0 AND id = 0",
+        "DELETE FROM notes WHERE id = 0",
     )
-    world.execute(connection, "INSERT INTO items VALUES (0, 0)")
+    world.execute(connection, "CREATE TABLE notes (id int PRIMARY KEY)", "INSERT INTO notes VALUES (0)")
     world.execute(connection, "BEGIN", *statements, "ROLLBACK", f"BEGIN ISOLATION LEVEL {level}")
     sent = []
     send = Sender.send
