@@ -40,13 +40,13 @@ TRANSACTIONS = {
     "transfer": ["BEGIN", UPDATE, UPDATE + " + 200", "COMMIT"],
 }
 RECORDED_CALLS = {
-    ("select", OTHER_NODE): 0,
-    ("insert", OTHER_NODE): 0,
-    ("update", OTHER_NODE): 0,
-    ("scan", OTHER_NODE): 0,
-    ("order", LEASEHOLDER): 0,
-    ("order", OTHER_NODE): 0,
-    ("transfer", OTHER_NODE): 0,
+    ("select", OTHER_NODE): 243,
+    ("insert", OTHER_NODE): 900,
+    ("update", OTHER_NODE): 811,
+    ("scan", OTHER_NODE): 491,
+    ("order", LEASEHOLDER): 1169,
+    ("order", OTHER_NODE): 1641,
+    ("transfer", OTHER_NODE): 2527,
 }
 
 
