@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import TxndbError
+from txndb.sql import bridge
+from txndb.sql.executor.by_key.access import LockedRow
 from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.txn.routing import Sender
 
@@ -222,3 +224,65 @@ def test_statement_is_refused_once_its_privilege_is_revoked_and_obeys_a_new_poli
     world.at(OTHER_NODE, "REVOKE UPDATE ON owners FROM clerk")
     with pytest.raises(TxndbError, match="permission denied"):
         world.execute(connection, *block)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO notes VALUES (1) ON CONFLICT (id) DO UPDATE SET name = 'a' WHERE nextval('s') > 0",
+        "UPDATE notes SET name = 'a' WHERE id = 1 AND nextval('s') > 0",
+        "UPDATE notes SET name = nextval('s') WHERE id = 1",
+        "INSERT INTO notes VALUES (9, nextval('s'))",
+    ],
+)
+def test_statement_that_needs_several_requests_draws_from_a_sequence_once(sql):
+    world, connection = connect("one range", OTHER_NODE)
+    world.execute(
+        connection, "CREATE TABLE notes (id int PRIMARY KEY, name text UNIQUE)", "CREATE SEQUENCE s"
+    )
+    world.execute(connection, "INSERT INTO notes VALUES (nextval('s'))")
+    for count in (2, 3):
+        assert world.execute(connection, "BEGIN", sql, "ROLLBACK", "SELECT currval('s')") == [(count,)]
+
+
+def test_slow_filter_of_a_remote_row_lets_other_work_run(monkeypatch):
+    world, connection = connect("one range", OTHER_NODE)
+    update = (
+        "UPDATE owners SET note = '' WHERE name = '1' AND length(regexp_replace(note, 'a', 'b', 'g')) = 5"
+    )
+    world.execute(connection, "UPDATE owners SET note = repeat('a', 100000) WHERE id = 1")
+    turns = []
+    switch = bridge._switch_to_parent
+    monkeypatch.setattr(bridge, "_switch_to_parent", lambda value: turns.append(value) or switch(value))
+    finished = []
+    rows_of = LockedRow.rows_of
+
+    def checked_rows_of(*args):
+        rows = rows_of(*args)
+        finished.append(rows)
+        return rows
+
+    monkeypatch.setattr(LockedRow, "rows_of", checked_rows_of)
+    world.execute(connection, "BEGIN ISOLATION LEVEL READ COMMITTED", update, update)
+    assert None in turns
+    assert not finished, "the function has evaluated the filter without a pause"
+
+
+def test_pipeline_after_an_uncommitted_foreign_key_locks_the_referenced_key():
+    world, connection = connect("one range", LEASEHOLDER)
+    world.execute(
+        connection, "CREATE TABLE notes (id int PRIMARY KEY, name text)", "INSERT INTO notes VALUES (1), (2)"
+    )
+    world.execute(connection, "BEGIN", "ALTER TABLE notes ADD FOREIGN KEY (name) REFERENCES owners (name)")
+    for name in ("1", "2"):
+        world.run(connection.pipeline("UPDATE notes SET name = $1 WHERE id = $2", [(name, 1), (name, 2)]))
+    with pytest.raises(TxndbError, match="lock timeout"):
+        world.at(OTHER_NODE, "SET lock_timeout = 100", "UPDATE owners SET name = 'other' WHERE id = 2")
+
+
+def test_pipeline_with_an_unusual_execution_runs_one_by_one():
+    world, connection = connect("one range", LEASEHOLDER)
+    insert = "INSERT INTO owners SELECT $1::int LIMIT $2::int ON CONFLICT DO NOTHING"
+    world.execute(connection, "BEGIN")
+    results = world.run(connection.pipeline(insert, [(7, 1), (8, 0), (9, 1)]))
+    assert [result.tag for result in results] == ["INSERT 0 1", "INSERT 0 0", "INSERT 0 1"]

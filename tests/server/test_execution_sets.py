@@ -108,9 +108,9 @@ def test_pipelines_give_the_same_rows_and_errors_as_postgresql(postgres_url):
 def test_bulk_execution_that_falls_back_to_single_statements_leaves_no_gap_in_a_sequence(monkeypatch):
     run, abandoned = ExecutionSet.run, []
 
-    async def run_and_note(self, *args):
+    async def run_and_note(self, **options):
         try:
-            return await run(self, *args)
+            return await run(self, **options)
         except NotASetError:
             abandoned.append(self)
             raise

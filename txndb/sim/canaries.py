@@ -142,7 +142,7 @@ CANARIES: Final = tuple(
         ("W3", "a new leader does not lock the spans of staged parts", FALLS),
         ("B1", "a query reads at the timestamp of a batch that began before it arrived", (), ("batches",)),
         ("B2", "statements are answered before their batch commits", (), ("batches",)),
-        ("B2-order", "a batched statement continues after another one changed its input", (), ("batches",)),
+        ("B2-order", "a batched statement does not see the writes of earlier ones", (), ("batches",)),
         ("B3", "a failed statement leaves its writes in the batch", (), ("batches",)),
         ("B4", "a batch commits the writes of a cancelled statement", (), ("batches",)),
         ("B4-catalog", "DDL ignores the catalog objects that batched statements use", (), ("batches",)),

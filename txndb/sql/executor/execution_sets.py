@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from txndb.primitives.datum import Datum
+from txndb.sql.executor.by_key.access import NeedsExecutorError
 from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -56,10 +57,17 @@ class ExecutionSet:
         self._parameters = parameters
         self._held_bytes = 0
 
-    async def run(self) -> Outcomes:
+    async def run(self, *, may_run_by_key: bool) -> Outcomes:
+        """Run the executions, or raise `NotASetError`."""
+        if self._rows_are_independent():
+            return await self._insert_together()
         plan = self._executable.by_key
-        assert plan is not None
-        return await (self._insert_together() if self._rows_are_independent() else self._run_in_order(plan))
+        if plan is None or not may_run_by_key:
+            raise NotASetError
+        try:
+            return await self._run_in_order(plan)
+        except NeedsExecutorError:
+            raise NotASetError from None
 
     def _rows_are_independent(self) -> bool:
         """Whether no execution can succeed because of a later one, as it might if a row referred to its own table."""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from typing import Any
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.execution_sets import ExecutionSet, Outcomes, may_run_as_set
+from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.keyed import may_run_by_key
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
@@ -74,12 +74,20 @@ class _ToResults(Destination[list[Result]]):
         x = execution.exec_context
         if not may_run_as_set(executable):  # The plan has changed.
             return []
-        execution.transactions.context.label_locks(execution.block, self._source.text)
+        context = execution.transactions.context
+        context.label_locks(execution.block, self._source.text)
 
-        def run_set() -> Coroutine[Any, Any, Outcomes]:
+        async def run_set() -> Outcomes:
+            notice_count = len(context.notices)
             values_of = partial(self._source.values, executable)
             values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
-            return ExecutionSet(executable, x, values).run()
+            by_key = may_run_by_key(context, execution.block, executable)
+            outcomes = await ExecutionSet(executable, x, values).run(may_run_by_key=by_key)
+            if (
+                len(context.notices) > notice_count
+            ):  # They may be repeated, and each belongs before its result.
+                raise NotASetError
+            return outcomes
 
         outcomes = await execution.try_as_set(run_set)
         if outcomes is None:

@@ -49,7 +49,7 @@ def compile_by_key(
         return None
     root = plan.root
     leaf = _leaf_of(ph.rows_of(root))
-    if leaf is None:
+    if leaf is None or _must_be_evaluated_once(plan, leaf):
         return None
     try:
         rows = RowsCompiler(table_codec(catalog, leaf.table) if isinstance(leaf, ph.IndexScan) else None)
@@ -129,6 +129,21 @@ def _leaf_of(node: ph.Physical) -> ph.IndexScan | ph.ConstantRows | None:
     return node if isinstance(node, ph.IndexScan) else None
 
 
+def _must_be_evaluated_once(plan: ph.Plan, leaf: ph.Physical) -> bool:
+    """Whether a plan has an expression that a second call of its function must not evaluate again.
+
+    A volatile condition might give another answer, and other expressions might draw from a sequence. The new rows of an
+    INSERT are kept between the calls, and the result's rows are computed only by the last call.
+    """
+    root = plan.root
+    conditions = list(leaf.filters) if isinstance(leaf, ph.IndexScan) else []
+    if isinstance(root, ph.InsertPlan) and root.conflict is not None and root.conflict.condition is not None:
+        conditions.append(root.conflict.condition)
+    if plan.has_effects and isinstance(root, ph.InsertPlan | ph.UpdatePlan):
+        conditions += [expr for _, expr in (*_assignments_of(root), *root.checks)]
+    return any(map(is_volatile, conditions))
+
+
 def _uses_reference_table(plan: ph.Plan, uses: frozenset[LookupKey], catalog: Catalog) -> bool:
     """Return whether a plan reads a reference table, or checks a foreign key to one. A batch would lock its rows."""
     object_ids = {*(plan.scanned_tables or ()), *(key for key in uses if isinstance(key, int))}
@@ -149,8 +164,6 @@ def _writes_by_key(plan: ph.Plan, root: ph.ModifyPlan, modify: ModifyTable, cata
     if not isinstance(root, ph.InsertPlan) and not _locks_whole_row(root, modify):
         return False
     assignments = _assignments_of(root)
-    if plan.has_effects and any(is_volatile(value) for _, value in assignments):
-        return False  # The function may be called several times, and must not draw from a sequence each time.
     if not is_referenced(catalog, table):
         return True
     # Deleting or changing a referenced key requires a search for referencing rows.

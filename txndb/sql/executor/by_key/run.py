@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, cast
 
 from txndb.primitives.datum import Datum
+from txndb.sql.bridge import is_bridged
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.executor.by_key.access import (
     REASONS_TO_LEAVE,
@@ -180,43 +181,49 @@ class KeyedRun:
     # --- locks
 
     def lock_row(self, key: bytes, row: LockedRow) -> bytes | None:
-        if key in self._fetched:
-            return cast(Values, self._fetched[key])[0]
         txn = self._txn
         view = self._view
-        if view is txn:
-            if row.lock < Lock.EXCLUSIVE and row.upgrades is not None:
-                row.upgrades.before_read(txn.attempt.upgrades, key)
-            values = txn.get_at_once([key], row.lock)
-            if values is None:
-                self._need(key, txn.get, [key], row.lock)
-            return values[0]
-        values = txn.get_at_once(
-            [key], row.lock, (), _exists if row.keep is None else partial(row.rows_of, self)
-        )
+        if view is not txn:
+            return self._lock_if_matching(key, row)
+        if key in self._fetched:
+            return cast(Values, self._fetched[key])[0]
+        if row.lock < Lock.EXCLUSIVE and row.upgrades is not None:
+            row.upgrades.before_read(txn.attempt.upgrades, key)
+        values = txn.get_at_once([key], row.lock)
         if values is None:
-            self._need(key, self._lock_if_matching, key, row)
-        if view is not None and txn.newest > cast(StatementView, view).snapshot.fix():
+            self._need(key, txn.get, [key], row.lock)
+        return values[0]
+
+    def _lock_if_matching(self, key: bytes, row: LockedRow) -> bytes | None:
+        """Implement `lock_row` at READ COMMITTED."""
+        if key in self._fetched:
+            value, is_locked = cast(tuple[bytes | None, bool], self._fetched[key])
+            if not is_locked and row.rows_of(self, value):
+                self._need(key, self._lock_unchanged, key, value, row.lock)
+            return value
+        txn = self._txn
+        values = None
+        if row.keep is None:
+            values = txn.get_at_once([key], row.lock, (), _exists)
+        elif not is_bridged():  # On a greenlet, the filter could pause between the read and the lock.
+            values = txn.get_at_once([key], row.lock, (), partial(row.rows_of, self))
+        if values is None:
+            self._need(key, self._read_and_lock, key, row)
+        if self._view is not None and txn.newest > cast(StatementView, self._view).snapshot.fix():
             self._need(key, _restart)
         return values[0]
 
-    async def _lock_if_matching(self, key: bytes, row: LockedRow) -> Values:
+    async def _read_and_lock(self, key: bytes, row: LockedRow) -> tuple[bytes | None, bool]:
+        """Return a row at the statement's snapshot, and whether the leaseholder has tested and locked it."""
         view = cast(StatementView, self._statement_view())
         if row.keep is not None and row.program is None:
-            (value,) = await view.get([key])
-            is_locked = False
-        else:
-            program = b"" if row.program is None else row.program(self.params, self.env)
-            value, is_locked = await view.read_and_lock(key, row.lock, program)
-        if value is not None and not is_locked and self._matches(row, value):
-            await view.lock_unchanged(key, value, row.lock)
-        return [value]
+            return (await view.get([key]))[0], False
+        program = b"" if row.program is None else row.program(self.params, self.env)
+        return await view.read_and_lock(key, row.lock, program)
 
-    def _matches(self, row: LockedRow, value: bytes) -> bool:
-        try:
-            return bool(row.rows_of(self, value))
-        except REASONS_TO_LEAVE:
-            raise NeedsExecutorError from None
+    async def _lock_unchanged(self, key: bytes, value: bytes, lock: Lock) -> tuple[bytes, bool]:
+        await cast(StatementView, self._view).lock_unchanged(key, value, lock)
+        return value, True
 
     def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
         parent_keys = self._unprotected(parents) if parents else []
