@@ -285,7 +285,7 @@ def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new
     def equal(before: Sequence[Any], after: Sequence[Any], positions: Sequence[int]) -> bool:
         return all(before[p] == after[p] for p in positions)
 
-    monkeypatch.setattr("txndb.sql.executor.writes.writer._untouched", equal)
+    monkeypatch.setattr("txndb.sql.executor.writes.entries._untouched", equal)
     request = Request(workload="ddl", faults="none", nodes=3, seconds=2.0)
     assert "table forms holds" in run_seed(request, 1)[0].violation
 

@@ -107,7 +107,7 @@ from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
 from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.routing import RangeCache, Sender
-from txndb.txn.tracing import CALL
+from txndb.txn.tracing import CALL, WORK
 from txndb.txn.upgrades import LostUpgrades
 
 T = TypeVar("T")
@@ -502,13 +502,17 @@ class Node:
         keys: list[bytes],
         *arguments: *Arguments,
     ) -> T | None:
-        """Read or lock keys in a range's replica on this node without a request, unless requests are being traced."""
+        """Read or lock keys in a range's replica on this node without a request."""
         store = self.store
         slot = store.slots.get(range_id)
-        if slot is None or store.recorder is not None:
+        if slot is None:
             return None
         replica = slot.replica
+        recorder = store.recorder
+        span = None if recorder is None else recorder.begin(WORK, range_id, serve.__name__, None)
         answer = replica.serve_at_once(None if IS_ROUTED.get() else self.node, serve, keys, *arguments)
+        if recorder is not None and span is not None and answer is not None:
+            recorder.end(span)
         if replica.out:
             store.process_outputs(replica)
         return answer
@@ -528,7 +532,8 @@ class Node:
         if recorder is None:
             return answer
         return recorder.during(
-            recorder.begin(CALL, range_id, request, (self.node, self.calls.next_number)), answer
+            recorder.begin(CALL, range_id, type(request).__name__, (self.node, self.calls.next_number)),
+            answer,
         )
 
     async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:

@@ -28,13 +28,13 @@ class Recorder:
         """For each range: the unanswered requests, each with its current span."""
         self._syncing: list[Span] = []
 
-    def begin(self, kind: str, range_id: int, request: api.Request, call: tuple[int, int] | None) -> Span:
+    def begin(self, kind: str, range_id: int, request: str, call: tuple[int, int] | None) -> Span:
         """Start a span, which must be passed to `end`."""
         is_local = call is None or call[0] == self._node
         return Span(
             node=self._node,
             kind=kind,
-            request=type(request).__name__,
+            request=request,
             range_id=range_id,
             start_us=self.now_us(),
             end_us=0,
@@ -54,7 +54,8 @@ class Recorder:
 
     def handle(self, replica: Replica, request: api.Request, handle: Handle) -> api.Response | None:
         """Call `replica.handle` and record it."""
-        span = self.begin(WORK, replica.range_id, request, handle if isinstance(handle, tuple) else None)
+        call = handle if isinstance(handle, tuple) else None
+        span = self.begin(WORK, replica.range_id, type(request).__name__, call)
         response = replica.handle(request, handle)
         if response is None:
             self._open.setdefault(replica.range_id, {})[handle] = span

@@ -55,7 +55,8 @@ class AtOnce:
         began_us = scheduler.now_us()
         block = self._transactions.current
         if block is None or kind in STEPS_OF_BLOCK:
-            result, row_count = self._run_step(source, block), 0
+            result = self._run_step(source, block)
+            row_count = 0
         else:
             result, row_count = self._run_by_key(source, params, block)
         spent_us = scheduler.charge(context.flow.tenant, began_us)
