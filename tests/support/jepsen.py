@@ -21,6 +21,11 @@ def prolong_run(monkeypatch: pytest.MonkeyPatch, *, faults: Collection[str], ope
     left = set(faults)
     succeeded = Counter[str]()
     add, end, stop = History.add, nemesis.Journal.end, nemesis.Nemesis.stop
+    init = nemesis.Nemesis.__init__
+
+    def note_kinds(self, fleet, kinds, *args):
+        self.kinds = kinds  # A round may have only some of the run's faults.
+        init(self, fleet, kinds, *args)
 
     def count(history, *args, **options):
         op = add(history, *args, **options)
@@ -33,9 +38,12 @@ def prolong_run(monkeypatch: pytest.MonkeyPatch, *, faults: Collection[str], ope
 
     def stop_later(self):
         with suppress(AssertionError):  # The run must stop, and its report shows what is missing.
-            wait_until(lambda: not left and succeeded.copy().total() > operations, bound_s=150)
+            wait_until(
+                lambda: left.isdisjoint(self.kinds) and succeeded.copy().total() > operations, bound_s=150
+            )
         stop(self)
 
+    monkeypatch.setattr(nemesis.Nemesis, "__init__", note_kinds)
     monkeypatch.setattr(History, "add", count)
     monkeypatch.setattr(nemesis.Journal, "end", on_end)
     monkeypatch.setattr(nemesis.Nemesis, "stop", stop_later)

@@ -123,6 +123,19 @@ def test_transactions_commit_while_the_disk_of_the_leaseholder_is_stalled(cluste
     assert balances(cluster) == [(99,), (101,)]
 
 
+def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None:
+    if faketime_library() is None:
+        pytest.skip("libfaketime is not installed (Debian: faketime)")
+    with RealCluster(tmp_path, clocks=True) as cluster:
+        cluster.stall_disk(1)
+        cluster.connect(2, autocommit=True).execute("CREATE TABLE t (k int PRIMARY KEY)")
+        wait_until(
+            lambda: any("the disk has stalled" in text for text in cluster._nodes[0].status()["troubles"])
+        )
+        cluster.resume_disk(1)
+        assert cluster.connect(1, autocommit=True).execute("SELECT count(*) FROM t").fetchall() == [(0,)]
+
+
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:
     """A cluster stays usable if node 1 crashes right after `RealCluster` has started it.
 

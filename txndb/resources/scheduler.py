@@ -185,7 +185,7 @@ class Scheduler:
         self.background = Tenant(self, BACKGROUND)
         self.is_shared = False
         """Whether several tenants are active, not counting background work."""
-        self.let_threads_run: Callable[[], None] = lambda: None
+        self.let_threads_run: Callable[[], object] = lambda: None
         """Called after an event loop iteration has used up its budget while several tenants are active.
 
         It lets other threads run, so that no tenant's disk write waits for the GIL.

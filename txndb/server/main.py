@@ -22,6 +22,7 @@ import errno
 import gc
 import logging
 import os
+import select
 import signal
 import socket
 import sys
@@ -290,7 +291,8 @@ class NodeProcess:
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
         node = await Node.open(environment, options)
-        node.scheduler.let_threads_run = partial(time.sleep, THREADS_PAUSE_S)
+        # Under libfaketime, with which tests skew a node's clock, `time.sleep` fails with EINVAL.
+        node.scheduler.let_threads_run = partial(select.select, [], [], [], THREADS_PAUSE_S)
         return node
 
     async def _start_sql(

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import os
 import runpy
+import select
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -30,7 +30,7 @@ def command_prefix(marker: Path) -> list[str]:
 def _held_by(marker: str, call: Callable[..., Any]) -> Callable[..., Any]:
     def held(*arguments: Any, **keywords: Any) -> Any:
         while os.access(marker, os.F_OK):
-            time.sleep(_POLL_S)
+            select.select([], [], [], _POLL_S)  # Under libfaketime, `time.sleep` fails with EINVAL.
         return call(*arguments, **keywords)
 
     return held
