@@ -22,6 +22,8 @@ from txndb.workloads.api import RefusedError, SqlClient, meet, wander
 from txndb.workloads.register import check_unordered
 
 _KEYS_LIVE: Final = 3
+_BURSTS: Final = (1, 4, 12)
+"""How many statements a client runs without a pause. They queue behind a running batch, and so form the next."""
 _SETTINGS: Final = (
     "SET default_transaction_isolation = 'read committed'",
     "SET statement_timeout = 1",
@@ -29,6 +31,9 @@ _SETTINGS: Final = (
     "SET lock_timeout = 20",
     "RESET ALL",
 )
+_RECONNECTS_MAX: Final = 10
+_GATEWAY: Final = "SELECT pg_backend_pid() >> 20"
+"""The upper bits of a session's pid are the id of its node."""
 _INDEX: Final = "CREATE UNIQUE INDEX batched_name ON batched (name)"
 _INSERT: Final = "INSERT INTO batched VALUES ($1, $1 + 1000000, $2, $1 % 2)"
 
@@ -41,6 +46,9 @@ class Batches:
     def __init__(self, rng: Random) -> None:
         self.splits = rng.randrange(3)
         self.operations_per_key = rng.choice((4, 12, 40))
+        self.gathers = rng.random() < 0.7
+        """Whether the clients try to use one gateway. Otherwise few batches have several statements."""
+        self._gateway = 0
         self._values = self._invoked = 0
         self._last: dict[int, int] = {}
 
@@ -57,12 +65,32 @@ class Batches:
 
     async def operate(self, client: SqlClient) -> None:
         await wander(client, 0.03)
+        if self.gathers:
+            await self._seek_common_gateway(client)
+        await meet(client, 0.8)
+        for _ in range(client.rng.choice(_BURSTS)):
+            await self._run_statement(client)
+
+    async def _seek_common_gateway(self, client: SqlClient) -> None:
+        """Reconnect a few times, until the client has the gateway that the last one has settled for."""
+
+        async def perform() -> None:
+            for _ in range(_RECONNECTS_MAX):
+                ((gateway,),) = (await client.single(_GATEWAY)).rows
+                if self._gateway in (0, gateway):
+                    break
+                await client.leave()
+            self._gateway = gateway
+            raise RefusedError("this operation only changed the gateway, so it is recorded as a failed read")
+
+        await client.operation("read", 0, None, perform)
+
+    async def _run_statement(self, client: SqlClient) -> None:
         rng = client.rng
-        await meet(client, 0.5)
         self._invoked += 1
         key = self._invoked // (self.operations_per_key * _KEYS_LIVE) * _KEYS_LIVE + rng.randrange(_KEYS_LIVE)
         where = ("k = $1", "name = $1 + 1000000")[rng.random() < 0.3]
-        if rng.random() < 0.03:
+        if rng.random() < 0.01:
             await self._replace_index(client)
         elif rng.random() < 0.35:
             await self._read(client, key, where)
