@@ -36,10 +36,13 @@ class ManualTime(TimeSource):
         ([50] * 40 + [10] * 9, 0.02, True),
         (([50] * 5 + [10] * 9) * 2 + [50] * 5, 0.02, True),
         (([50] * 5 + [10] * 18) * 4 + [50] * 5, 0.02, False),
+        ([25] * 14 + [41] * 6, 0.02, True),
+        ([25] * 14, 0.02, False),
     ],
     ids=[
         *("idle", "busy", "overloaded", "starved", "suspended once", "a few long steps", "recovered"),
         *("starved with one better window", "starved every other window", "starved now and then"),
+        *("mildly starved for long", "mildly starved for a second"),
     ],
 )
 def test_which_delays_make_a_node_slow(delays_ms, core_share, is_slow):

@@ -17,6 +17,8 @@ SLOW_WINDOWS: Final = 4
 
 Those in which it was starved count twice. So neither one suspension nor a few long steps make it slow.
 """
+MILDLY_LATE_US: Final = 20_000
+"""A window with only this delay counts once if the process was starved."""
 PUNCTUAL_US: Final = 5_000
 """A window that is not late takes back one late window, or all of them if the node was busy or its delay is below this.
 
@@ -62,6 +64,8 @@ class LoopWatch:
         self.lag_us = max(0, self._window_us // self._window_ticks - self._period_us)
         if self.lag_us >= (STARVED_LATE_US if is_starved else LATE_US):
             self._late_windows += 2 if is_starved else 1
+        elif is_starved and self.lag_us >= MILDLY_LATE_US:
+            self._late_windows += 1
         elif is_starved and self.lag_us >= PUNCTUAL_US:
             self._late_windows = max(0, min(self._late_windows, SLOW_WINDOWS) - 1)
         else:
