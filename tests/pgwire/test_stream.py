@@ -1,5 +1,6 @@
 """Tests that `PgStream` stops reading the socket after a limited amount of COPY data, so that other tasks can run."""
 
+import asyncio
 import struct
 from unittest.mock import Mock
 
@@ -11,7 +12,11 @@ from txndb.server.pg.stream import COPY_BYTES_MAX, PgStream
 def test_stream_merges_copy_data_messages_and_stops_reading_when_too_many_bytes_are_queued() -> None:
     transport = Mock(get_extra_info=lambda name: None)
     stream = PgStream(NodeLimits(), Mock())
-    stream.connection_made(transport)
+
+    async def connect() -> None:
+        stream.connection_made(transport)
+
+    asyncio.run(connect())
     stream.data_received(frontend.startup({"user": "root"}))
     stream.queue.clear()
     stream.trust_client()

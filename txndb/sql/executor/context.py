@@ -13,7 +13,6 @@ from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.references.cache import IndexCopy
 from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
@@ -82,8 +81,10 @@ class SessionTransaction(Protocol):
     def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
         """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
 
-    def reference_copy(self, table: TableDesc, span: Span, snapshot_ts: Timestamp | None) -> IndexCopy | None:
-        """Return the cached index with the span `span`, if `reference_view` would read from it without loading it."""
+    def reference_values(
+        self, table: TableDesc, span: Span, keys: list[bytes], snapshot_ts: Timestamp | None
+    ) -> list[bytes | None] | None:
+        """Read keys of the index with the span `span`, if `reference_view` would find them in the node's cache."""
 
     def note_reference_write(self, table: TableDesc) -> None:
         """Record that rows of a reference table were written, so that the commit raises its version (rule N9)."""

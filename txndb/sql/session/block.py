@@ -39,7 +39,6 @@ from txndb.sql.catalog.temporary import is_private
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
-from txndb.sql.executor.references.cache import IndexCopy
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session import migrations, reference_tables
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
@@ -302,8 +301,10 @@ class Block:
             return None
         return reference_tables.leased_view(self.services, self.lease, table, ordinary)
 
-    def reference_copy(self, table: TableDesc, span: Span, snapshot_ts: Timestamp | None) -> IndexCopy | None:
-        """Return the cached index with the span `span`, if `reference_view` would read from it without loading it."""
+    def reference_values(
+        self, table: TableDesc, span: Span, keys: list[bytes], snapshot_ts: Timestamp | None
+    ) -> list[bytes | None] | None:
+        """Read keys of the index with the span `span`, if `reference_view` would find them in the node's cache."""
         lease = self.lease
         if (
             lease is None
@@ -313,7 +314,8 @@ class Block:
             return None
         if snapshot_ts is not None and not reference_tables.is_in_force_at(lease, snapshot_ts):
             return None
-        return self.services.references.loaded_copy(table, span)
+        copy = self.services.references.loaded_copy(table, span)
+        return None if copy is None else copy.get(keys)
 
     def bypass_cache(self, table_ids: frozenset[int], *, writes: bool) -> None:
         """Begin a statement that locks rows of these reference tables, or that `writes` to one of them.

@@ -159,10 +159,10 @@ class KeyedRun:
         """Read a reference table from the node's cache. Without a snapshot, the catalog lease alone keeps it valid."""
         assert index.cached_span is not None
         snapshot_ts = None if view is None else view.snapshot_of(*index.cached_span)
-        copy = self._block.reference_copy(index.table, index.cached_span, snapshot_ts)
-        if copy is None:
+        values = self._block.reference_values(index.table, index.cached_span, keys, snapshot_ts)
+        if values is None:
             raise NeedsExecutorError  # The executor loads the index, or reads the table like any other.
-        return copy.get(keys)
+        return values
 
     def scan(self, span: Span, options: ScanOptions) -> list[bytes]:
         if span not in self._fetched:
