@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import gc
 import random
+import socket
 import sys
+import threading
 import traceback
+from collections import deque
 from contextlib import ExitStack
 
 import pytest
@@ -151,8 +154,11 @@ def test_fast_path_matches_the_regular_path_on_random_statements_and_pipelines(p
 
 
 @pytest.mark.slow
-def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, monkeypatch):
+@pytest.mark.parametrize("is_saturated", [False, True])
+def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, monkeypatch, is_saturated):
     _, _, (fast, regular) = pair
+    if is_saturated:
+        monkeypatch.setattr(Scheduler, "may_run", lambda *_: False)
     tried = []
     answer_at_once = FastPath.answer_at_once
     monkeypatch.setattr(FastPath, "answer_at_once", lambda path: tried.append(path) or answer_at_once(path))
@@ -200,6 +206,58 @@ def test_fast_path_runs_statements_from_the_socket_callback_without_a_new_portal
     assert not allocated
     # The first request may arrive while the connection's task is still running.
     assert ["data_received" in names for names in callers[1:]] == [True] * 9
+
+
+def test_queued_statement_of_a_block_runs_in_the_schedulers_callback_without_a_task(pair, monkeypatch):
+    _, _, (client, _) = pair
+    update = frontend.bind("", "s9", [b"1", b"0"]) + frontend.execute("") + SYNC
+    client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), frontend.query("BEGIN"), update)
+    callers, call = [], KeyedRun.call
+
+    def record_callers(run):
+        callers.append({frame.f_code.co_name for frame, _ in traceback.walk_stack(sys._getframe())})
+        return call(run)
+
+    monkeypatch.setattr(Scheduler, "may_run", lambda *_: False)
+    monkeypatch.setattr(KeyedRun, "call", record_callers)
+    for answer in client.ask(update) + client.ask(update, update):
+        assert dict(answer)[b"C"] == b"UPDATE 1\0"
+    assert [names & {"_turn", "_run_message_loop"} for names in callers] == [{"_turn"}] * 3
+
+
+@pytest.mark.parametrize("ending", ["timeout", "cancel", "disconnect"])
+def test_statement_of_a_block_can_be_interrupted_in_the_admission_queue(pair, monkeypatch, ending):
+    stack, (node, _), (client, _) = pair
+    watcher = Client(stack, node, "on")
+    update = frontend.bind("", "s9", [b"1", b"1"]) + frontend.execute("") + SYNC
+    client.ask(frontend.query("INSERT INTO t (k) VALUES (1)"), frontend.query("BEGIN"), update)
+    if ending == "timeout":
+        client.ask(frontend.query("SET LOCAL statement_timeout = 30"))
+    pid = int.from_bytes(client.key[:4])
+    stuck_flow = node._pg._connections[pid]._session.context.flow
+    queued, enqueue = threading.Event(), Scheduler.enqueue
+
+    def never_start_stuck_flow(scheduler, flow, start):
+        if flow is not stuck_flow:
+            return enqueue(scheduler, flow, start)
+        flow.queue, flow.start = deque([flow]), start
+        return queued.set()
+
+    monkeypatch.setattr(Scheduler, "may_run", lambda *_: False)
+    monkeypatch.setattr(Scheduler, "enqueue", never_start_stuck_flow)
+    client.socket.sendall(update)
+    assert queued.wait(30)
+    if ending == "disconnect":
+        client.socket.shutdown(socket.SHUT_RDWR)
+    else:
+        if ending == "cancel":
+            watcher.ask(frontend.query(f"SELECT pg_cancel_backend({pid})"))
+        answer = dict(client.answer())
+        assert b"C57014" in answer[b"E"]
+        assert answer[b"Z"] == b"E"
+    (answer,) = watcher.ask(frontend.query("SELECT v FROM t WHERE k = 1 FOR UPDATE"))
+    assert dict(answer)[b"D"].endswith(b"3")
+    assert stuck_flow.queue is None
 
 
 def test_last_fast_path_statement_of_a_pipeline_does_not_wake_the_connections_asyncio_task(pair, monkeypatch):

@@ -167,24 +167,27 @@ class PgConnection:
         if not self._is_idle or stream.writing_paused or self._close_requested:
             return False
         route = self._route_next()
+        if stream.is_held:
+            return True
         if route is None:
             assert self._session is not None
             if stream.queue or self._session.context.timeouts.has_idle_timeout:
                 return False
             stream.release(0)
-        elif route is not Route.BATCH:
-            self._route = route
-            return False
-        return True
+            return True
+        self._route = None if route is Route.BATCH else route
+        return route is Route.BATCH
 
     def _route_next(self) -> Route | None:
         """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted. Return
-        None if it has been answered already.
+        None if it has been answered already, or waits for its turn.
         """
         queue = self.stream.queue
         assert self._fast_path is not None
         if self._skipping:
             return Route.GENERAL
+        if self._fast_path.is_left_to_task:
+            return Route.IN_BLOCK
         if type(queue[0]) is frontend.Parse and len(queue) > 1:
             try:
                 if not self._parse_cached(queue[0]):

@@ -8,8 +8,8 @@ the response. The statement's messages stay queued until then, so that the conne
 the batch declines the statement.
 
 A statement in a transaction block is answered in the socket's read callback too, if it need not wait
-(`sql.session.at_once`). Any other runs in the connection's task, so that a cancel request or a timeout can interrupt
-it. The callback resumes that task directly.
+(`sql.session.at_once`), or in the scheduler's callback if it waits only for its turn. Any other runs in the
+connection's task, so that a cancel request or a timeout can interrupt it. The callbacks resume that task directly.
 """
 
 from __future__ import annotations
@@ -64,6 +64,8 @@ class FastPath:
         """The statement and its parameters, until it is started."""
         self._result: Result | None = None
         """The result of a statement that has run at once, if the connection's task has to send it."""
+        self.is_left_to_task = False
+        """Whether a statement has left the admission queue unanswered, so that `run_in_block` must follow."""
 
     def route(self) -> Route:
         """Return the route of the statement at the head of the queue. Any other message has the general route."""
@@ -117,7 +119,31 @@ class FastPath:
         return is_started
 
     def answer_at_once(self) -> bool:
-        """Try to run and answer the statement whose route is IN_BLOCK. If this fails, `run_in_block` must follow."""
+        """Try to answer the statement whose route is IN_BLOCK, or to queue it while the stream is held.
+
+        If this fails, `run_in_block` must follow.
+        """
+        if self._answer():
+            return True
+        assert self._unstarted is not None
+        if self._result is None and self._session.at_once.enqueue(self._unstarted[0], self._on_turn):
+            self._stream.is_held = True
+        return self._stream.is_held
+
+    def _on_turn(self, may_run: bool) -> None:
+        """Answer a statement that leaves the admission queue. This must not raise, because the scheduler calls it."""
+        stream = self._stream
+        try:
+            self.is_left_to_task = not (may_run and self._answer())
+        except Exception:
+            log.exception("closing a client connection: could not run its queued statement")
+            stream.hang_up()
+        if may_run and self.is_left_to_task:
+            stream.resume()
+        else:
+            stream.release(0)
+
+    def _answer(self) -> bool:
         assert self._unstarted is not None
         result = self._session.run_at_once(*self._unstarted, self._prepared)
         if result is None:
@@ -165,6 +191,7 @@ class FastPath:
         source, params = self._unstarted
         result = self._result
         self._result = None
+        self.is_left_to_task = False
         self._take_messages()
         if result is not None:
             return result

@@ -191,6 +191,12 @@ class PgStream(asyncio.Protocol):
         else:
             self._queued_bytes = 0
 
+    def resume(self) -> None:
+        """Hand the statement at the head of the queue to the connection's task, and run that now if it is waiting."""
+        self.is_held = self._awaits_release = False
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.resume_task()
+
     def eof_received(self) -> bool:
         self._lost()
         return False

@@ -3,6 +3,8 @@
 That holds for a statement by key whose leases are on this node and whose locks are free, for BEGIN, and for setting and
 releasing a savepoint. Such a statement needs no task and no timer, because nothing could interrupt it. A statement by
 key that does have to wait is continued by `Session.run`, under the session's `Guard`.
+
+On a saturated node, a statement by key first waits in the admission queue, and then runs in the scheduler's call.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import Final
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.resources.scheduler import IS_ROUTED
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.by_key.access import Outcome
 from txndb.sql.executor.by_key.run import KeyedView
 from txndb.sql.executor.executable import Executable
@@ -43,6 +46,41 @@ class AtOnce:
         """The statement that `run` has begun. The session's next request must be to `finish` it."""
         self._error: Exception | None = None
         """The error with which that statement has failed after it may have had an effect."""
+        self.has_left_queue = False
+        """Whether the current statement has been in the admission queue. Its timeout has then begun."""
+        self._on_turn: Callable[[bool], None] | None = None
+
+    def enqueue(self, source: Source, on_turn: Callable[[bool], None]) -> bool:
+        """Queue a statement by key that `run` has declined for lack of time. Return False if it is not queued.
+
+        `on_turn` is later called with True if `run` may follow, and with False if the statement was interrupted.
+        """
+        scheduler = self._services.scheduler
+        flow = self._context.flow
+        block = self._transactions.current
+        if self.unfinished is not None or block is None or scheduler.may_run(flow.tenant):
+            return False
+        if not block.started and scheduler.is_full(flow.tenant):
+            return False  # The guard may refuse it.
+        if self._plan_by_key(source, block) is None or not self._guard.begin_at_once():
+            return False
+        self._guard.begin_without_task(self._interrupt)
+        self._on_turn = on_turn
+        scheduler.enqueue(flow, self._leave_queue)
+        return True
+
+    def _interrupt(self, error: TxndbError) -> None:
+        self._context.flow.withdraw()
+        self._guard.fail_continuation(error)
+        self._leave_queue(may_run=False)
+
+    def _leave_queue(self, *, may_run: bool = True) -> None:
+        on_turn = self._on_turn
+        assert on_turn is not None
+        self._on_turn = None
+        self._guard.end_without_task()
+        self.has_left_queue = True
+        on_turn(may_run)
 
     def run(self, source: Source, params: Sequence[Datum]) -> Result | None:
         """Run a statement and record it in the statistics. Return None if `Session.run` has to run or continue it."""
@@ -50,29 +88,41 @@ class AtOnce:
         scheduler = self._services.scheduler
         guard = self._guard
         kind = type(source.node)
-        if kind in _MAY_WAIT or not scheduler.may_run(context.flow.tenant) or not guard.begin_at_once():
+        block = self._transactions.current
+        if kind in _MAY_WAIT:
+            return None
+        is_admitted = self.has_left_queue or scheduler.may_run(context.flow.tenant)
+        if not (is_admitted or block is None) or not (self.has_left_queue or guard.begin_at_once()):
             return None
         began_us = scheduler.now_us()
-        block = self._transactions.current
         if block is None or kind in STEPS_OF_BLOCK:
             result = self._run_step(source, block)
             row_count = 0
         else:
             result, row_count = self._run_by_key(source, params, block)
-        spent_us = scheduler.charge(context.flow.tenant, began_us)
+        # BEGIN never waits. If it were charged around each refusal, retries would starve their tenant.
+        spent_us = scheduler.charge(context.flow.tenant, began_us) if is_admitted else 0
         if result is not None:
-            guard.ended_us = guard.began_us + spent_us
+            guard.ended_us = (guard.ended_us if self.has_left_queue else guard.began_us) + spent_us
+            self.has_left_queue = False
             context.end_statement(source.text, source.plan, spent_us, failed=False).rows += row_count
         return result
 
-    def _run_by_key(self, source: Source, params: Sequence[Datum], block: Block) -> tuple[Result | None, int]:
-        context = self._context
+    def _plan_by_key(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         catalog = self._services.leases.current_catalog() if block.catalog is None else block.bound()
         if catalog is None:
-            return None, 0
+            return None
         executable = self._planner.keyed_plan(catalog, source)
-        if executable is None or not may_run_by_key(context, block, executable):
+        if executable is None or not may_run_by_key(self._context, block, executable):
+            return None
+        return catalog, executable
+
+    def _run_by_key(self, source: Source, params: Sequence[Datum], block: Block) -> tuple[Result | None, int]:
+        context = self._context
+        planned = self._plan_by_key(source, block)
+        if planned is None:
             return None, 0
+        catalog, executable = planned
         if block.catalog is None and block.start_at_once() is not catalog:
             return None, 0
         queries = self._transactions.queries
@@ -126,7 +176,12 @@ class AtOnce:
             self.forget()
 
     def forget(self) -> None:
-        """Drop the unfinished statement, if there is one."""
+        """Drop the unfinished or queued statement, if there is one."""
+        if self._on_turn is not None:
+            self._on_turn = None
+            self._context.flow.withdraw()
+            self._guard.end_without_task()
+        self.has_left_queue = False
         if self.unfinished is not None:
             self.unfinished.close()
         self.unfinished = self._error = None

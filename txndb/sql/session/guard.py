@@ -61,11 +61,11 @@ class Guard:
         self._pending_cancel: TxndbError | None = None
         """A cancel that arrived while nothing was running. It applies if a COPY or a query string continues."""
         self._termination: SessionTimeoutError | None = None
-        self._interrupt_batched: Callable[[TxndbError], None] | None = None
-        """The function that interrupts the statement while it is in a batch, where it has no task to cancel."""
-        self._batched_timer: asyncio.TimerHandle | None = None
-        self.batched_since_s = 0.0
-        """The event loop's time when the batched statement began, or 0 if it has no statement timeout."""
+        self._interrupt_taskless: Callable[[TxndbError], None] | None = None
+        """The function that interrupts a statement without a task, which is in a batch or the admission queue."""
+        self._taskless_timer: asyncio.TimerHandle | None = None
+        self.taskless_since_s = 0.0
+        """The event loop's time when that statement began, or 0 if it has no statement timeout."""
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
@@ -77,7 +77,7 @@ class Guard:
     @property
     def runs(self) -> bool:
         """Whether a statement is running."""
-        return self._task is not None or self._interrupt_batched is not None
+        return self._task is not None or self._interrupt_taskless is not None
 
     @property
     def awaits_lease(self) -> bool:
@@ -109,26 +109,30 @@ class Guard:
         self.began_us = self._wall_us()
         return True
 
-    def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
-        """Note that a statement is starting in a batch, and start its timeout. A cancel or a timeout will call
+    def begin_without_task(self, interrupt: Callable[[TxndbError], None]) -> None:
+        """Note that a statement is starting without a task, and start its timeout. A cancel or a timeout will call
         `interrupt`.
         """
         self._pending_cancel = None
         self.began_us = self._wall_us()
-        self._interrupt_batched = interrupt
-        self.batched_since_s = 0.0
+        self._interrupt_taskless = interrupt
+        self.taskless_since_s = 0.0
         if self._context.timeouts.statement_s and (timeout := self.running_timeout()) is not None:
             loop = asyncio.get_running_loop()
             left_s, error = timeout
-            self.batched_since_s = loop.time()
-            self._batched_timer = loop.call_later(left_s, interrupt, error)
+            self.taskless_since_s = loop.time()
+            self._taskless_timer = loop.call_later(left_s, interrupt, error)
 
-    def end_batched(self) -> None:
-        self._interrupt_batched = None
+    def end_without_task(self) -> None:
+        self._interrupt_taskless = None
         self.ended_us = self._wall_us()
-        if self._batched_timer is not None:
-            self._batched_timer.cancel()
-            self._batched_timer = None
+        if self._taskless_timer is not None:
+            self._taskless_timer.cancel()
+            self._taskless_timer = None
+
+    def fail_continuation(self, error: TxndbError) -> None:
+        """Make the `run` that continues the current statement fail with `error`."""
+        self._pending_cancel = error
 
     async def run(
         self,
@@ -316,8 +320,8 @@ class Guard:
 
     def interrupt(self, error: TxndbError) -> None:
         """Fail the running statement, if any, with `error`. Called from another task."""
-        if self._interrupt_batched is not None:
-            self._interrupt_batched(error)
+        if self._interrupt_taskless is not None:
+            self._interrupt_taskless(error)
         elif self._task is not None and self._interrupt_reason is None:
             self._interrupt_reason = error
             self._task_was_cancelled = False

@@ -236,6 +236,7 @@ class Session:
         self.prepared.clear()
         self.notices.clear()
         self.services.sessions.here.pop(self.backend_status, None)
+        self.at_once.forget()
         try:
             await self.submitter.close()
             await self.transactions.end()
@@ -298,14 +299,15 @@ class Session:
 
     def run(self, source: Source, params: Sequence[Datum]) -> Awaitable[Result]:
         """Run one statement without a portal."""
-        if self.at_once.unfinished is not None:
+        if self.at_once.unfinished is not None or self.at_once.has_left_queue:
             return self._continue(source, params)
         return self._run_guarded(self._run(source, params), source)
 
     async def _continue(self, source: Source, params: Sequence[Datum]) -> Result:
         """Run the rest of a statement that `at_once` has begun."""
+        since_s = self.guard.taskless_since_s if self.at_once.has_left_queue else 0.0
         try:
-            return await self.guard.run(self._run(source, params), is_continuation=True, ends=True)
+            return await self.guard.run(self._run(source, params), since_s, is_continuation=True, ends=True)
         finally:
             self.at_once.forget()
 

@@ -1,4 +1,4 @@
-"""The interface between the function of a statement by key and whoever runs it."""
+"""The interface between the function of a statement by key and the transaction or batch that calls it."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ class Submitter:
         may_run = scheduler.may_run(flow.tenant)
         if not may_run and scheduler.is_full(flow.tenant):
             return False  # the guard refuses it
-        self._guard.begin_batched(self._interrupt)
+        self._guard.begin_without_task(self._interrupt)
         self._on_done = on_done
         statement = self._statement = BatchedStatement(
             self._transactions, catalog, executable, source, params, self._on_end
@@ -95,7 +95,7 @@ class Submitter:
         drop_tracebacks(statement.error)
         self._statement = None
         self.unbatched = statement
-        self._guard.end_batched()
+        self._guard.end_without_task()
 
     def _on_end(self, statement: BatchedStatement, is_final: bool) -> None:
         statement.holder = None
@@ -112,7 +112,7 @@ class Submitter:
         source = statement.source
         executable = statement.executable
         self._statement = None
-        self._guard.end_batched()
+        self._guard.end_without_task()
         context.sequences.stop_recording()
         spent_us = self._guard.ended_us - self._guard.began_us
         counts = self._services.statements.transactions[context.info.database_id]
@@ -150,7 +150,7 @@ class Submitter:
         assert statement is not None
         self._transactions.inherited_age = statement.age
         try:
-            return await self._guard.run(work, self._guard.batched_since_s, is_continuation=True)
+            return await self._guard.run(work, self._guard.taskless_since_s, is_continuation=True)
         finally:
             self.forget()
 
