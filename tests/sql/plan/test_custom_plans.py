@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.executor.executable import VARIANTS_MAX
-from txndb.sql.optimizer.custom_plans import PlanChoices
+from txndb.sql.optimizer import planner
 from txndb.sql.plan.physical import IndexScan
 
 SET_UP = (
@@ -34,14 +34,16 @@ def _indexes(node):
 def planned(monkeypatch):
     """Return a list that receives the name of each index that a custom plan scans, whenever such a plan is built."""
     names = []
-    custom = PlanChoices.custom
+    choose_operators = planner._choose_operators
 
     def recording(*args):
-        plan = custom(*args)
-        names.extend(_indexes(plan.root))
-        return plan
+        fields = choose_operators(*args)
+        context = args[-1]
+        if context.has_choices and context.estimator.values.estimates and context.estimator.values.params:
+            names.extend(_indexes(fields["root"]))
+        return fields
 
-    monkeypatch.setattr(PlanChoices, "custom", recording)
+    monkeypatch.setattr(planner, "_choose_operators", recording)
     return names
 
 
@@ -155,3 +157,17 @@ def test_planning_a_large_join_lets_other_tasks_run():
 def test_lookup_join_checks_outer_conditions_before_evaluating_an_index_bound():
     query = "SELECT count(*) FROM (VALUES (0), (1)) v (d) LEFT JOIN t ON v.d <> 0 AND t.id > 2998 / v.d"
     assert run("SET enable_seqscan = off", query) == [(3,)]
+
+
+def test_first_execution_of_a_query_with_literals_chooses_its_operators_once(monkeypatch):
+    runs = []
+    choose_operators = planner._choose_operators
+
+    def recording(*args):
+        if args[0].query is not None:
+            runs.append(args[-1].estimator.values.params)
+        return choose_operators(*args)
+
+    monkeypatch.setattr(planner, "_choose_operators", recording)
+    assert run("SELECT id FROM t WHERE status = 'rare1000' AND k > 5") == [(1000,)]
+    assert runs == [["rare1000", 5]]

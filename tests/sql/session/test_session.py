@@ -540,6 +540,23 @@ def test_as_of_system_time_before_the_database_existed_is_rejected() -> None:
     assert run_async(run()) == "22023"
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT * FROM ({}) s",
+        "WITH unread AS ({}) SELECT 1",
+        "SELECT 1 UNION ({})",
+        "DELETE FROM t WHERE EXISTS ({})",
+    ],
+)
+def test_as_of_system_time_on_a_part_of_a_statement_is_refused(statement) -> None:
+    async def run() -> str:
+        _, session = await _with_table()
+        return (await error_of(session, statement.format("SELECT 1 FROM t AS OF SYSTEM TIME '-1s'"))).message
+
+    assert run_async(run()) == "AS OF SYSTEM TIME is supported on a whole query only"
+
+
 def test_copy_honors_as_of_system_time() -> None:
     async def run() -> str:
         _, session = await _with_table()

@@ -170,6 +170,8 @@ class BindContext:
     """
     row_lists: Mapping[int, RowList] = MappingProxyType({})
     """The statement's folded VALUES lists (see `parse.lists`), by the `id` of their syntax nodes."""
+    as_of_clauses: tuple[ast.Expr, ...] = ()
+    """The times of the AS OF SYSTEM TIME clauses that have been bound."""
     bound_lists: frozenset[RowList] = frozenset()
     """Those of `row_lists` that have been bound."""
 

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 from txndb.releases.versions import Since
@@ -13,6 +14,7 @@ from txndb.sql.catalog.readset import LookupKey
 _SCOPE: Final = re.compile(r"^(schema|function \d+)@\d+")
 
 
+@lru_cache(maxsize=1024)
 def older_spelling(key: LookupKey) -> LookupKey:
     """Convert a look-up key to the coarser form used before cluster version 5, in which a schema's key omits the
     database and a function's key omits the schema.

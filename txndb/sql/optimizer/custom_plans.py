@@ -5,6 +5,8 @@ estimate that depends on a parameter (`values.ParameterEstimate`), such as the s
 affected the plan, each execution evaluates the estimates with its own values. Executions whose results have the same
 orders of magnitude, and that agree on whether reads take locks, share a custom plan. Making one repeats only the
 physical planning, never the binding or the rewrite rules.
+
+If a query's first values are known when it is planned, their custom plan takes the place of the generic one.
 """
 
 from __future__ import annotations
@@ -37,6 +39,9 @@ class PlanChoices:
         self.plans_each_time = context.settings.plan_cache_mode == "force_custom_plan"
         self.generic_signature: Signature | None = None if self._estimates else (context.locking,)
         """The `signature` of the executions that can use the generic plan, or None if all need a custom plan."""
+        values = context.estimator.values
+        if values.params is not None:
+            self.generic_signature = self.signature(values.params, values.env, context.locking)
 
     def is_current(self, info: SessionInfo) -> bool:
         """Whether the statistics and settings are still those of the generic plan."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
 from txndb.resources.limits import TARGETS_MAX
 from txndb.sql.binder.modify.child_tables import bind_child_tables
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
@@ -22,7 +23,6 @@ from txndb.sql.binder.scalar.calls import bind_routine, has_side_effects
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.void_params import untype_void_params
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.bridge import yield_point
 from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.optimizer.columnar import with_columnar
@@ -59,9 +59,7 @@ from txndb.sql.plan.physical import (
     UpdatePlan,
 )
 from txndb.sql.plan.routine_call import RoutineCall
-from txndb.sql.types.core import TEXT
-
-_LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
+from txndb.sql.types.core import TEXT, SqlType
 
 
 class Rewritten(msgspec.Struct, frozen=True):
@@ -79,14 +77,22 @@ class Rewritten(msgspec.Struct, frozen=True):
     """The logical plan if the statement is a query, and otherwise None."""
 
 
-def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
+def plan_statement(
+    bind_context: BindContext,
+    node: ast.Statement,
+    *,
+    to_run: bool = True,
+    first_values: Callable[[Sequence[SqlType | None]], Sequence[Datum] | None] | None = None,
+) -> Plan:
     """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
-    missing, unless the plan is not meant to be run."""
+    missing, unless the plan is not meant to be run.
+
+    `first_values` may return the parameter values of the first execution, given their types. A query without locks is
+    then planned for those values, which spares it the generic plan.
+    """
     bind_context.required_privileges.with_policies &= to_run
     if bind_context.variables is not None:
         node = bind_context.variables.prepared(bind_context, node)
-    body = node.body if isinstance(node, ast.Query) else None
-    _refuse_nested_as_of(node, body if isinstance(body, ast.Select) else None)
     bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)
     bound = (
         _bind_query(bind_context, node)
@@ -96,10 +102,15 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
     changes_read = len(bind_context.changes)
     check_unreferenced_ctes(QueryBinder(bind_context))
     bind_context.plan_modifying_cte = None  # This breaks a reference cycle.
+    _refuse_nested_as_of(bind_context, bound)
     if to_run:
         bind_context.required_privileges.check_all()
     changes = [(change.number, cast(Rewritten, change.plan)) for change in bind_context.changes]
-    context = PlanContext(bind_context.info, bind_context.context, locking=bound.locks or bool(changes))
+    locking = bound.locks or bool(changes)
+    params = None
+    if first_values and not locking and bind_context.info.planner_settings.plan_cache_mode == "auto":
+        params = first_values(bind_context.param_types)
+    context = PlanContext(bind_context.info, bind_context.context, params, locking=locking)
     choose = partial(_choose_operators, bound, changes, bind_context.outer_count)
     plan = Plan(
         **choose(context), output=bound.output, kind=bound.kind, as_of=bound.as_of, procedure=bound.procedure
@@ -220,21 +231,13 @@ def _bind_call(bind_context: BindContext, node: CallProcedure) -> Rewritten:
     return Rewritten(lambda _: root, output or None, StatementKind.CALL, procedure=call.fn)
 
 
-def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
+def _refuse_nested_as_of(bind_context: BindContext, bound: Rewritten) -> None:
     """Reject AS OF SYSTEM TIME on a part of a statement, where it would otherwise be ignored."""
-    if isinstance(node, _LEAVES):
-        return
-    if isinstance(node, ast.Select) and node.as_of is not None and node is not top:
-        raise FeatureNotSupportedError(
-            "AS OF SYSTEM TIME is supported on a whole query only", position=node.as_of.pos
-        )
-    if isinstance(node, ast.Node):
-        for field in node.__struct_fields__:
-            _refuse_nested_as_of(getattr(node, field), top)
-    elif isinstance(node, tuple):
-        for item in node:
-            yield_point()
-            _refuse_nested_as_of(item, top)
+    for as_of in bind_context.as_of_clauses:
+        if as_of is not bound.as_of:
+            raise FeatureNotSupportedError(
+                "AS OF SYSTEM TIME is supported on a whole query only", position=as_of.pos
+            )
 
 
 def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:

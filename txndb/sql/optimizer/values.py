@@ -99,7 +99,7 @@ class Values:
 
     def __init__(self, params: Sequence[Datum] | None, env: EvalContext) -> None:
         self.params = params
-        self._env = env
+        self.env = env
         self.estimates: list[ParameterEstimate] = []
 
     def estimate(
@@ -114,4 +114,4 @@ class Values:
             self.estimates.append(recorded)
             if self.params is None:
                 return default
-        return recorded.value(self.params or (), self._env)
+        return recorded.value(self.params or (), self.env)

@@ -401,6 +401,8 @@ class SelectBinder:
             raise sql_error(
                 SqlState.SYNTAX_ERROR, "SELECT ... INTO is not allowed here", position=select.into.name.pos
             )
+        if select.as_of is not None:
+            self.st.as_of_clauses += (select.as_of,)
         plan = bind_from(self.queries, select.from_, self.scope)
         plan = self.queries.filtered(plan, self.scope, select.where)
         if self.query.locking:

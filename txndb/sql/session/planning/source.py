@@ -36,10 +36,10 @@ from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import INT2, INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
-from txndb.sql.types.representations import ValueKind
 
 _LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
 _INTEGER_TYPES: Final[dict[Hashable, SqlType]] = {type_.oid: type_ for type_ in (INT2, INT4, INT8)}
+_PLAIN_TEXT_OIDS: Final = (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
 _LITERAL_OIDS = {kind: type_.oid if type_ else 0 for kind, type_ in _LITERAL_TYPES.items()}
 
 
@@ -109,11 +109,7 @@ class Source(msgspec.Struct, eq=False):
             value: Datum = literal.value
             if literal.kind == "unknown":
                 type_ = executable.param_types[i if folded is None else folded.slots[i]]
-                if (
-                    type_.kind != ValueKind.STR
-                    or type_.typmod >= 0
-                    or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
-                ):
+                if type_.typmod >= 0 or type_.oid not in _PLAIN_TEXT_OIDS:
                     if len(value) > LONG_INPUT_LENGTH:
                         must_be_interruptible()
                     try:
@@ -122,6 +118,19 @@ class Source(msgspec.Struct, eq=False):
                         error.position = self.placeholder_position(i)
                         raise
             values.append(value)
+        return values if folded is None else folded.arrange(values)
+
+    def plain_values(self, param_types: Sequence[SqlType | None]) -> Sequence[Datum] | None:
+        """Return what `values` will for the lifted literals, or None if there are none or one has to be parsed."""
+        folded = self.folded
+        for i, literal in enumerate(self.literals):
+            if literal.kind == "unknown":
+                type_ = param_types[i if folded is None else folded.slots[i]] or TEXT
+                if type_.typmod >= 0 or type_.oid not in _PLAIN_TEXT_OIDS:
+                    return None
+        if not self.literals:
+            return None
+        values: list[Datum] = [literal.value for literal in self.literals]
         return values if folded is None else folded.arrange(values)
 
     def parse(self, services: SqlServices) -> list[ast.Statement]:
