@@ -29,6 +29,7 @@ RELEASES = {
     12: "2ad77b84",
     13: "02d59365",
     14: "ae53ddc7",
+    15: "94ab4caa",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.15.0"
+RELEASE: Final = "0.16.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 15
+BINARY_VERSION: Final = 16
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -174,3 +174,6 @@ class Since:
     """Tablespaces are stored, and their tables share buckets (rule N1)."""
     REFERENCE_TABLES: Final = 15
     """A write to a reference table changes its descriptor, so that nodes can cache its rows (rule N9)."""
+
+    QUERY_STAGES: Final = 16
+    """Nodes run the stages of distributed queries, and pull their partitions from each other (rules U1 to U6)."""
