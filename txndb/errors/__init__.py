@@ -285,5 +285,9 @@ class ColumnarStoreError(ColumnarError):
     """DuckDB has failed in a way that may have left any of the node's columnar copies inconsistent."""
 
 
+class ColumnarQueryError(ColumnarError):
+    """A query has failed because of its data or the size of its result, and so would fail on any other node too."""
+
+
 class ColumnarMemoryError(ColumnarError):
     """A DuckDB query ran out of memory, even with spilling to disk."""

@@ -10,17 +10,26 @@ Importing this module takes about half a second.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import duckdb
 import pyarrow as pa
 
-from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarStoreError
+from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarQueryError, ColumnarStoreError
 
 BATCH_ROWS: Final = 65_536
+STRING_BATCH_ROWS: Final = 8192
+"""A result with strings is fetched in smaller batches, because a batch is outside DuckDB's memory limit."""
+_NODE_ERRORS: Final = (
+    duckdb.IOException,
+    duckdb.ConnectionException,
+    duckdb.InterruptException,
+    duckdb.CatalogException,
+)
+"""The errors that another node may not have with the same query. The last means that a copy was dropped."""
 OPTIMIZER_PASSES: Final = frozenset(
     (
         "build_side_probe_side",
@@ -70,7 +79,8 @@ class DuckDatabase:
         except (duckdb.Error, OSError) as error:
             raise ColumnarStoreError(f"DuckDB cannot start: {error}") from error
         warm_up = self.connect()  # both libraries import more when they are first used
-        warm_up.query(("SELECT $one FROM given", {"one": 1}), {"given": pa.table({"a": [1]})}, 1024)
+        warm_up.load({"given": pa.table({"a": [1]}).take([0])})
+        warm_up.query(("SELECT $one FROM given", {"one": 1}), 1024)
 
     def _attach(self, directory: Path | None) -> None:
         execute = self._connection.execute
@@ -91,7 +101,7 @@ class DuckDatabase:
         self._connection.execute("SET enable_external_access = false; SET lock_configuration = true")
 
     def connect(self) -> DuckConnection:
-        """Return a new connection that is good for one `query`, `write` or `checkpoint` call. This does not block."""
+        """Return a new connection for one query or change. This does not block."""
         try:
             return DuckConnection(self._connection.cursor())
         except duckdb.Error as error:
@@ -105,13 +115,15 @@ class DuckDatabase:
 
 
 class DuckConnection:
-    """A single-use DuckDB connection, which closes after one call of `query`, `write` or `checkpoint`.
+    """A DuckDB connection, which closes after one call of `query`, `write` or `checkpoint`.
 
-    The `inputs` argument of a call maps names to Arrow tables, which its SQL can read as views of those names.
+    The `inputs` argument of a call maps names to Arrow tables, which SQL can then read under those names.
     """
 
     def __init__(self, cursor: duckdb.DuckDBPyConnection) -> None:
         self._cursor = cursor
+        self._loaded: set[str] = set()
+        self._reader: Any = None
 
     def interrupt(self) -> None:
         """End the running statement, from another thread. This has no effect on one that has not begun."""
@@ -138,39 +150,83 @@ class DuckConnection:
         except duckdb.Error as error:
             raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
 
-    def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
-        """Run a query and return its result as an Arrow table. Raise `ColumnarError` if that exceeds `bytes_max`.
+    def query(self, statement: Statement, bytes_max: int) -> Any:
+        """Run a query and return its result as an Arrow table. Raise `ColumnarError` if that exceeds `bytes_max`."""
+        with _without_error_text(), self._cursor:
+            self.begin(statement)
+            result, _ = self.fetch(bytes_max + 1)
+            if result.nbytes > bytes_max:
+                raise ColumnarQueryError("the result is too large to hold in memory")
+            return result
 
-        DuckDB's error text is left out of the errors raised here, because it may quote rows that the user must not see.
+    def load(self, inputs: Mapping[str, Any]) -> None:
+        """Append Arrow tables to the temporary tables of those names, which last until `close`.
+
+        Unlike a stream, such a table can be scanned twice, spills, and has statistics for the join order. And DuckDB
+        pushes no condition into Arrow, which compares NaN differently.
         """
-        try:
-            with self._cursor as cursor:
-                self._register(inputs)
-                reader = cursor.execute(*statement).to_arrow_reader(BATCH_ROWS)
-                batches = []
-                for batch in reader:
-                    batches.append(batch)
-                    if (bytes_max := bytes_max - batch.nbytes) < 0:
-                        raise ColumnarError("the result is too large to hold in memory")
-                return pa.Table.from_batches(batches, reader.schema)
-        except (duckdb.FatalException, duckdb.InternalException) as error:
-            raise ColumnarStoreError(
-                f"DuckDB had a fatal error during a columnar query: {type(error).__name__}"
-            ) from error
-        except duckdb.OutOfMemoryException as error:
-            raise ColumnarMemoryError("DuckDB needs more memory than query_memory_bytes") from error
-        except (duckdb.Error, pa.ArrowException, OSError) as error:
-            raise ColumnarError(f"the columnar query failed in DuckDB with {type(error).__name__}") from error
+        with _without_error_text():
+            for name, table in inputs.items():
+                self._cursor.register("arriving", table)
+                start = f"INSERT INTO {name}" if name in self._loaded else f"CREATE TEMP TABLE {name} AS"
+                self._cursor.execute(f"{start} SELECT {_columns_of(table)} FROM arriving")
+                self._cursor.unregister("arriving")
+                self._loaded.add(name)
+
+    def begin(self, statement: Statement) -> None:
+        """Start a query, whose result `fetch` returns in parts."""
+        with _without_error_text():
+            self._cursor.execute(*statement)
+            has_strings = any(str(column[1]) in ("VARCHAR", "BLOB") for column in self._cursor.description)
+            self._reader = self._cursor.to_arrow_reader(STRING_BATCH_ROWS if has_strings else BATCH_ROWS)
+
+    def fetch(self, size: int) -> tuple[Any, bool]:
+        """Return the next `size` bytes or a little more of the result as an Arrow table, and whether it has ended."""
+        batches = []
+        with _without_error_text():
+            for batch in self._reader:
+                batches.append(batch)
+                if (size := size - batch.nbytes) <= 0:
+                    break
+            return pa.Table.from_batches(batches, self._reader.schema), size > 0
+
+    def close(self) -> None:
+        """Drop the temporary tables, and any unread result."""
+        self._reader = None
+        with suppress(duckdb.Error):
+            self._cursor.close()
 
     def _register(self, inputs: Mapping[str, Any]) -> None:
-        """Expose `inputs` as views. Decimal columns are cast to HUGEINT, because Arrow has no 128-bit integers."""
+        """Expose `inputs` as views."""
         for name, table in inputs.items():
-            columns = (
-                f"CAST({one.name} AS HUGEINT) AS {one.name}" if pa.types.is_decimal(one.type) else one.name
-                for one in table.schema
-            )
             self._cursor.register(f"arrow_{name}", table)
-            self._cursor.execute(f"CREATE TEMP VIEW {name} AS SELECT {', '.join(columns)} FROM arrow_{name}")
+            self._cursor.execute(f"CREATE TEMP VIEW {name} AS SELECT {_columns_of(table)} FROM arrow_{name}")
+
+
+def _columns_of(table: Any) -> str:
+    """Return the select list of an Arrow table. Decimals are cast to HUGEINT, because Arrow has no 128-bit integers."""
+    return ", ".join(
+        f"CAST({one.name} AS HUGEINT) AS {one.name}" if pa.types.is_decimal(one.type) else one.name
+        for one in table.schema
+    )
+
+
+@contextmanager
+def _without_error_text() -> Iterator[None]:
+    """Convert the errors of a query. DuckDB's text is left out, because it may quote rows that the user may not see."""
+    try:
+        yield
+    except (duckdb.FatalException, duckdb.InternalException) as error:
+        raise ColumnarStoreError(
+            f"DuckDB had a fatal error during a columnar query: {type(error).__name__}"
+        ) from error
+    except (duckdb.Error, pa.ArrowException, OSError) as error:
+        # An error that comes after the first rows arrives through Arrow, as an OSError with DuckDB's text.
+        if isinstance(error, duckdb.OutOfMemoryException) or str(error).startswith("Out of Memory Error"):
+            raise ColumnarMemoryError("DuckDB needs more memory than query_memory_bytes") from error
+        is_local = isinstance(error, _NODE_ERRORS) or str(error).startswith(("IO Error", "INTERRUPT Error"))
+        kind = ColumnarError if is_local else ColumnarQueryError
+        raise kind(f"the columnar query failed in DuckDB with {type(error).__name__}") from error
 
 
 def _first_line(error: Exception) -> str:

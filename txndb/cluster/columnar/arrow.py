@@ -10,6 +10,8 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from txndb.cluster.columnar.key_ranges import place_of
+from txndb.cluster.columnar.outputs import Page
 from txndb.encoding.rows import join_rows, part_decoder
 from txndb.errors import ColumnarError
 from txndb.primitives.datum import Datum
@@ -50,7 +52,8 @@ class VersionConverter:
         `born` holds each version's commit timestamp, and `died` the timestamp at which it stopped being visible.
         """
         decoded = self._decode(join_rows([row or _EMPTY_ROW for row in rows]))
-        arrays = {"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())}
+        arrays = {"key": pa.array(keys, pa.binary()), "place": pa.array(map(place_of, keys), pa.uint64())}
+        arrays["born"] = pa.array(born, pa.uint64())
         arrays["died"] = pa.array(died, pa.uint64())
         for column in self._columns:
             position = column.position
@@ -132,6 +135,38 @@ def to_bytes(table: pa.Table) -> bytes:
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
     return bytes(sink.getvalue())
+
+
+def to_pages(table: pa.Table, partition_count: int, page_bytes: int) -> list[Page]:
+    """Encode rows as Arrow IPC streams of about `page_bytes` at most.
+
+    With a `partition_count`, the last column chooses each row's partition, and is left out. Otherwise all are in the
+    first. The result has a page even if there are no rows, because a page also describes the columns.
+    """
+    parts = [table]
+    if partition_count:
+        numbers = table.column(table.num_columns - 1).to_numpy()
+        rows = table.remove_column(table.num_columns - 1).combine_chunks()
+        parts = [rows.take(np.flatnonzero(numbers == number)) for number in range(partition_count)]
+    pages = [
+        Page(number, piece.num_rows, to_bytes(piece))
+        for number, part in enumerate(parts)
+        if part.num_rows
+        for piece in _halved(part, page_bytes)
+    ]
+    return pages or [Page(0, 0, to_bytes(parts[0]))]
+
+
+def _halved(table: pa.Table, bytes_max: int) -> list[pa.Table]:
+    if table.num_rows == 1 or table.nbytes <= bytes_max:
+        return [table]
+    half = table.num_rows // 2
+    return _halved(table[:half], bytes_max) + _halved(table[half:], bytes_max)
+
+
+def without_rows(stream: bytes) -> bytes:
+    """Return an Arrow IPC stream with the same columns as another, and no rows."""
+    return to_bytes(pa.ipc.open_stream(stream).schema.empty_table())
 
 
 def from_bytes(streams: Sequence[bytes]) -> pa.Table:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final
@@ -78,6 +78,8 @@ class NodeCopies:
         self._services = services
         self.workers = DuckWorkers(node, services.budget)
         self.after_write: Callable[[], None] = lambda: None
+        self.snapshots_in_use: Callable[[], Iterable[Timestamp]] = tuple
+        """Returns the snapshots of the running queries that may yet send this node a task (rule U5)."""
         self._interests: dict[str, Interest] = {}
         self._build_lock = asyncio.Lock()
         self._catalog: Catalog | None = None
@@ -147,7 +149,7 @@ class NodeCopies:
     async def _maintain(self, copy: Copy) -> None:
         await copy.fold()
         if copy.should_compact:
-            await copy.compact(self._oldest_retained_ts())
+            await copy.compact(min([self._oldest_retained_ts(), *self.snapshots_in_use()]))
 
     def _spawn(self, copy: Copy, work: Callable[[Copy], Awaitable[None]]) -> asyncio.Task[None]:
         """Run a task that modifies a columnar copy. If it fails, the copy may be inconsistent, and is dropped."""

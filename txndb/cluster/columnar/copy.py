@@ -21,10 +21,11 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from txndb.cluster.columnar.key_ranges import KeyRange, range_conditions
 from txndb.cluster.columnar.workers import DuckWorkers
 from txndb.encoding.keys import data_span
 from txndb.errors import ColumnarError
@@ -59,6 +60,19 @@ OP_BYTES: Final = 160
 """The memory of a pending change, besides its key and value."""
 
 Span = tuple[bytes, bytes]
+
+
+def _value_columns(table: CopiedTable) -> Iterator[tuple[str, str]]:
+    for column in table.columns:
+        yield f"c{column.position}", column.duckdb_type
+        if column.kind == "decimal":
+            yield f"s{column.position}", "TINYINT"
+
+
+def no_rows(table: CopiedTable) -> str:
+    """Return a SQL subquery that has the columns of a table's copy, for a task that reads nothing of that table."""
+    columns = [f"CAST(NULL AS {type_}) AS {name}" for name, type_ in _value_columns(table)]
+    return f"(SELECT {', '.join(columns) or 1} WHERE false)"
 
 
 class SpanWatcher:
@@ -140,20 +154,20 @@ class Copy:
         """
         parameters["at"] = at
         stamp = "CAST($at AS UBIGINT)"
-        tests = " OR ".join(
-            self._key_condition(*data_span(start, end), parameters) for start, end in spans or ()
+        key_ranges = (
+            [(b"", None)] if spans is None else [self._key_range(*data_span(*span)) for span in spans]
         )
-        return (
-            f"(SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND ({tests or 'true'}))"
+        scans = (
+            f"SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND {condition}"
+            for condition in range_conditions(key_ranges, parameters)
         )
+        return f"({' UNION ALL '.join(scans)})"
 
-    def _key_condition(self, start: bytes, end: bytes, parameters: dict[str, Datum]) -> str:
-        tests = ["true"]
-        for symbol, bound in ((">=", start), ("<", end)):
-            if self.start < bound < self.end:
-                tests.append(f"key {symbol} $k{len(parameters)}")
-                parameters[f"k{len(parameters)}"] = self._own_key(bound)
-        return f"({' AND '.join(tests)})"
+    def _key_range(self, start: bytes, end: bytes) -> KeyRange:
+        """Convert a span of the engine that overlaps the table to values of the column `key`."""
+        return self._own_key(start) if start > self.start else b"", self._own_key(
+            end
+        ) if end < self.end else None
 
     def _watcher_at(self, engine_key: bytes) -> SpanWatcher:
         """Return the first of the table's spans that ends above a key."""
@@ -190,11 +204,8 @@ class Copy:
     async def create(self) -> None:
         await self._workers.start()
         self._converter = self._workers.arrow.VersionConverter(self.table)
-        columns = ["key BLOB", "born UBIGINT", "died UBIGINT"]
-        for column in self.table.columns:
-            columns.append(f"c{column.position} {column.duckdb_type}")
-            if column.kind == "decimal":
-                columns.append(f"s{column.position} TINYINT")
+        columns = ["key BLOB", "place UBIGINT", "born UBIGINT", "died UBIGINT"]
+        columns += [f"{name} {type_}" for name, type_ in _value_columns(self.table)]
         await self._write(f"CREATE TABLE {self._name} ({', '.join(columns)})")
 
     async def drop(self) -> None:
@@ -270,7 +281,8 @@ class Copy:
                 ops = list(group)
                 for _, start, end in ops if is_clear else ():
                     parameters: dict[str, Datum] = {}
-                    await self._delete(self._key_condition(start, end, parameters), parameters)
+                    conditions = range_conditions([self._key_range(start, end)], parameters)
+                    await self._delete(" OR ".join(conditions), parameters)
                 if puts := [op for op in ops if op[0] == PUT]:
                     await self._add(puts)
                 if collected := [key for kind, key, _ in ops if kind == DELETE]:

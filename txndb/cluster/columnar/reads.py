@@ -8,23 +8,27 @@ copy's queued changes to DuckDB.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from txndb.cluster.columnar.copies import NodeCopies
-from txndb.cluster.columnar.copy import Copy, Span
+from txndb.cluster.columnar.copy import Copy, Span, no_rows
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, ColumnarStoreError, ShutdownError, TxndbError
 from txndb.primitives.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.stale import readable_ts
 from txndb.ranges.state import RangeState
-from txndb.sql.catalog.columnar import ColumnarSql, Demand, Summaries
+from txndb.sql.catalog.columnar import ColumnarSql, CopiedTable, Demand, Summaries
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+    from txndb.storage.duck import Statement
 
 
 T = TypeVar("T")
@@ -32,29 +36,19 @@ CATCH_UP_S: Final = 5.0
 """How long a replica may take to catch up. After that the statement reads the row store, which can wait longer."""
 
 
-class Task(msgspec.Struct, frozen=True, array_like=True):
-    """One node's part of a columnar query.
-
-    Without `sql`, the node only brings its copies up to the snapshot timestamp, and returns their column summaries.
-    """
-
-    demand: Demand
-    spans: tuple[Span, ...] | None = None
-    """The key spans to read if the task covers part of one table, or None to read all tables in full."""
-    sql: ColumnarSql | None = None
-    summaries: Summaries = {}
-    """The column summaries from which `sql` was generated. The task fails if one of these columns has
-    become unusable.
-    """
+Spans = dict[str, list[Span]]
+"""The key spans to read, by the name of a table's copy. Nothing is read of a table that is missing."""
 
 
 class CurrentCopies(msgspec.Struct, frozen=True):
-    """The columnar copies that a task reads, after they have been brought up to its snapshot timestamp.
+    """Columnar copies that have been brought up to a snapshot timestamp.
 
     Each is paired with its `Copy.clears` at that time, so that `check` can detect rows that were removed later.
     """
 
-    task: Task
+    at: Timestamp
+    spans: Spans | None
+    """The spans in which the copies are current, or None for all."""
     copies: list[tuple[Copy, int]]
 
     @property
@@ -67,11 +61,38 @@ class CurrentCopies(msgspec.Struct, frozen=True):
                 raise ColumnarError(
                     "a table's columnar copy was dropped during the query, or lost rows because a replica moved"
                 )
-            if self.task.demand.at < copy.lowest:
+            if self.at < copy.lowest:
                 raise ColumnarError(
-                    f"the query reads at timestamp {self.task.demand.at}, but a table's columnar copy only "
+                    f"the query reads at timestamp {self.at}, but a table's columnar copy only "
                     f"has data from timestamp {copy.lowest} on"
                 )
+
+    def covers(self, spans: Spans | None) -> bool:
+        known = self.spans
+        if known is None or spans is None:
+            return known is None
+        return all(set(wanted).issubset(known.get(name, ())) for name, wanted in spans.items())
+
+    def statement(
+        self, sql: ColumnarSql, tables: Iterable[CopiedTable], spans: Spans | None, summaries: Summaries
+    ) -> Statement:
+        """Complete a query so that it reads these spans of its tables.
+
+        `summaries` are those from which it was generated. Raise `ColumnarError` if one of their columns is unusable.
+        """
+        text = sql.text
+        parameters = dict(sql.parameters)
+        copies = {copy.table.name: copy for copy, _ in self.copies}
+        for table in tables:
+            if spans is not None and table.name not in spans:
+                text = text.replace(table.placeholder, no_rows(table))
+                continue
+            copy = copies[table.name]
+            if summaries.get(table.name, {}).keys() - copy.summaries.keys():
+                raise ColumnarError("a column has a value that a columnar copy cannot represent")
+            own_spans = None if spans is None else spans[table.name]
+            text = text.replace(table.placeholder, copy.visible_rows(self.at, own_spans, parameters))
+        return text, parameters
 
 
 class LocalReads:
@@ -98,18 +119,18 @@ class LocalReads:
             start = state.descriptor.end
         return overlapping if start >= end else []
 
-    async def prepare(self, task: Task) -> CurrentCopies:
-        """Bring the copies up to the task's snapshot. Raises `ColumnarError`."""
-        demand = task.demand
+    async def prepare(self, demand: Demand, spans: Spans | None = None) -> CurrentCopies:
+        """Bring the copies up to the query's snapshot, by default in all their spans. Raises `ColumnarError`."""
         for table in demand.tables if demand.counts or demand.waits else ():
             self._copies.request(table, at_once=demand.waits)
-        copies = [await self._copies.built(table, waits=demand.waits) for table in demand.tables]
-        current = CurrentCopies(task, [(copy, copy.clears) for copy in copies])
+        tables = [table for table in demand.tables if spans is None or table.name in spans]
+        copies = [await self._copies.built(table, waits=demand.waits) for table in tables]
+        current = CurrentCopies(demand.at, spans, [(copy, copy.clears) for copy in copies])
         current.check()
         try:
             async with asyncio.timeout(CATCH_UP_S):
-                spans = task.spans or [span for table in demand.tables for span in table.spans]
-                await self._catch_up(spans, demand.at)
+                lists = [table.spans for table in tables] if spans is None else spans.values()
+                await self._catch_up(chain.from_iterable(lists), demand.at)
         except TxndbError as error:
             raise ColumnarError(error.message) from error
         except TimeoutError:
@@ -122,31 +143,21 @@ class LocalReads:
         current.check()
         return current
 
-    async def run(self, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> pa.Table:
+    async def run(
+        self, demand: Demand, current: CurrentCopies, sql: ColumnarSql, summaries: Summaries, bytes_max: int
+    ) -> pa.Table:
         """Run a query on prepared copies, and return an Arrow table."""
-        task = current.task
-        text = sql.text
-        parameters = dict(sql.parameters)
-        for copy, _ in current.copies:
-            text = text.replace(
-                copy.table.placeholder, copy.visible_rows(task.demand.at, task.spans, parameters)
-            )
-        if any(
-            task.summaries.get(name, {}).keys() - summaries.keys()
-            for name, summaries in current.summaries.items()
-        ):
-            raise ColumnarError("a column has a value that a columnar copy cannot represent")
-        result = await self.query(task.demand, ColumnarSql(text, parameters), {}, bytes_max)
+        statement = current.statement(sql, demand.tables, current.spans, summaries)
+        with self.using_duckdb():
+            result = await self._copies.workers.query(statement, bytes_max, patience_s(demand))
         current.check()
         return result
 
-    async def query(
-        self, demand: Demand, sql: ColumnarSql, inputs: Mapping[str, pa.Table], bytes_max: int
-    ) -> pa.Table:
-        """Run a query in DuckDB. Wait for a free worker no longer than row-based execution is expected to take."""
-        patience_s = None if demand.waits else demand.row_cost_us / 1e6
+    @contextmanager
+    def using_duckdb(self) -> Iterator[None]:
+        """React to the errors of DuckDB that concern the whole node."""
         try:
-            return await self._copies.workers.query((sql.text, sql.parameters), inputs, bytes_max, patience_s)
+            yield
         except ColumnarError as error:
             if self._copies.is_stopping:  # the statement must not begin again on rows
                 raise ShutdownError("canceling statement because the node is shutting down") from error
@@ -194,6 +205,11 @@ class LocalReads:
         while self._waiters:
             if not (waiter := self._waiters.pop()).done():
                 waiter.set_result(None)
+
+
+def patience_s(demand: Demand) -> float | None:
+    """Return how long a query may wait for a free worker thread: as long as it is expected to take on rows."""
+    return None if demand.waits else demand.row_cost_us / 1e6
 
 
 def abandon(tasks: Iterable[asyncio.Future[Any]]) -> None:

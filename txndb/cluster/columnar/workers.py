@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -42,8 +42,11 @@ class DuckWorkers:
         self._start_stop_lock = asyncio.Lock()
         self._exclusive_query_lock = asyncio.Lock()
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
+        self._last_calls: dict[IoExecutor, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
+        self.version = ""
+        """The version of DuckDB, once `start` has imported it."""
         self.arrow: ModuleType
         """The module `txndb.cluster.columnar.arrow`, once `start` has imported it."""
 
@@ -75,6 +78,7 @@ class DuckWorkers:
     def _load(self, spill_bytes: int) -> DuckDatabase:
         try:
             self.arrow = importlib.import_module(f"{__package__}.arrow")
+            self.version = importlib.import_module("duckdb").__version__
             return self._node.env.open_duckdb(self._buffer_bytes, spill_bytes)
         except ImportError as error:
             raise ColumnarError(
@@ -97,87 +101,98 @@ class DuckWorkers:
 
     async def write(self, statements: Sequence[Statement], inputs: Mapping[str, pa.Table]) -> list[int]:
         """Run statements after all earlier ones, and return how many rows each has changed."""
-        connection = self._connect()
+        connection = self.connect()
         assert self._writer is not None
-        return await self._call(self._writer, connection, partial(connection.write, statements, inputs), None)
+        return await self.call(self._writer, connection, partial(connection.write, statements, inputs))
 
     async def checkpoint(self) -> None:
-        connection = self._connect()
+        connection = self.connect()
         assert self._writer is not None
-        await self._call(self._writer, connection, connection.checkpoint, None)
+        await self.call(self._writer, connection, connection.checkpoint)
 
-    async def query(
-        self, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int, patience_s: float | None
-    ) -> pa.Table:
-        """Run a query on a worker thread, waiting at most `patience_s` for one to become free.
+    async def query(self, statement: Statement, bytes_max: int, patience_s: float | None) -> pa.Table:
+        """Run a query. Its result is charged a statement's whole share, so that other statements spill sooner."""
 
-        A query that runs out of memory is retried once with no other query running.
-        """
+        async def run(worker: IoExecutor) -> pa.Table:
+            connection = self.connect()
+            reservation = self._budget.open(MemoryKind.QUERY, None)
+            reservation.resize(self._budget.statement_bytes)
+            try:
+                return await self.call(worker, connection, partial(connection.query, statement, bytes_max))
+            finally:
+                self._after_calls(worker, reservation.close)
+
+        return await self.with_enough_memory(run, patience_s)
+
+    async def with_enough_memory(
+        self, work: Callable[[IoExecutor], Awaitable[T]], patience_s: float | None
+    ) -> T:
+        """Like `with_worker`, but work that runs out of memory is repeated once with no other query running."""
         try:
-            return await self._query(await self._take_worker(patience_s), statement, inputs, bytes_max)
+            return await self.with_worker(work, patience_s)
         except ColumnarMemoryError:
             async with self._exclusive_query_lock:
-                reserved_worker = await self._take_worker(patience_s)
-                try:
-                    return await self._query(
-                        await self._take_worker(patience_s), statement, inputs, bytes_max
-                    )
-                finally:
-                    self._idle.put_nowait(reserved_worker)
+                return await self.with_worker(lambda _: self.with_worker(work, patience_s), patience_s)
 
-    async def _take_worker(self, patience_s: float | None) -> IoExecutor:
+    async def with_worker(self, work: Callable[[IoExecutor], Awaitable[T]], patience_s: float | None) -> T:
+        """Give `work` one of the threads for queries, after waiting at most `patience_s` for one to become free."""
         try:
             async with asyncio.timeout(patience_s):
-                return await self._idle.get()
+                worker = await self._idle.get()
         except TimeoutError:
             raise ColumnarError("DuckDB is busy with other queries") from None
-
-    async def _query(
-        self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int
-    ) -> pa.Table:
-        """Run a query. Its result is charged a statement's whole share, so that other statements spill sooner."""
-        reservation = self._budget.open(MemoryKind.QUERY, None)
-        reservation.resize(self._budget.statement_bytes)
-
-        def release() -> None:
-            reservation.close()
-            self._idle.put_nowait(worker)
-
         try:
-            connection = self._connect()
-        except ColumnarError:
-            release()
-            raise
-        return await self._call(
-            worker, connection, partial(connection.query, statement, inputs, bytes_max), release
-        )
+            return await work(worker)
+        finally:
+            self._after_calls(worker, partial(self._idle.put_nowait, worker))
 
-    def _connect(self) -> DuckConnection:
+    def _after_calls(self, worker: IoExecutor, action: Callable[[], None]) -> None:
+        """Do something now, or when the interrupted call that a worker is still running has ended."""
+        call = self._last_calls.get(worker)
+        if call is None or call.done():
+            action()
+        else:
+            call.add_done_callback(lambda _: action())
+
+    def connect(self) -> DuckConnection:
         if self._database is None:
             raise ColumnarError("this node's columnar copies were dropped")
         return self._database.connect()
 
-    async def _call(
-        self,
-        worker: IoExecutor,
-        connection: DuckConnection,
-        work: Callable[[], T],
-        on_finished: Callable[[], None] | None,
-    ) -> T:
-        def on_done(done: asyncio.Future[T]) -> None:
-            del self._running[connection]
-            if not done.cancelled():
-                done.exception()  # the caller may have gone
-            if on_finished is not None:
-                on_finished()
+    def disconnect(self, connection: DuckConnection) -> None:
+        """Close a connection in the background, after its running call if it has one."""
 
-        call = self._running[connection] = asyncio.ensure_future(worker.run(work))
-        call.add_done_callback(on_done)
+        def close(_: object = None) -> None:
+            if self._database is not None and self._writer is not None:
+                self._start_call(self._writer, connection, connection.close)
+
+        if connection in self._running:
+            self._running[connection].add_done_callback(close)
+        else:
+            close()
+
+    async def call(self, worker: IoExecutor, connection: DuckConnection, work: Callable[[], T]) -> T:
+        """Run work that uses a connection on a worker's thread."""
+        call = self._start_call(worker, connection, work)
         try:
             return await asyncio.shield(call)
         except asyncio.CancelledError:
             self._interrupt(connection, call)
             raise
+
+    def _start_call(
+        self, worker: IoExecutor, connection: DuckConnection, work: Callable[[], T]
+    ) -> asyncio.Future[T]:
+        def on_done(done: asyncio.Future[T]) -> None:
+            del self._running[connection]
+            if self._last_calls.get(worker) is done:
+                del self._last_calls[worker]
+            if not done.cancelled():
+                done.exception()  # the caller may have gone
+
+        call = self._running[connection] = self._last_calls[worker] = asyncio.ensure_future(worker.run(work))
+        call.add_done_callback(on_done)
+        return call
 
     def _interrupt(self, connection: DuckConnection, call: asyncio.Future[Any]) -> None:
         """Interrupt a call until it has ended, because DuckDB forgets an interrupt that comes before a statement."""

@@ -5,7 +5,7 @@ analytical queries.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -141,14 +141,82 @@ class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
     parameters: dict[str, Any]
 
 
-class Fragment(msgspec.Struct, frozen=True):
-    """A single-table query that runs on the nodes that hold the table's ranges. The main query reads the results
-    under `name`.
-    """
+class StageInput(msgspec.Struct, frozen=True):
+    """The output of an earlier stage, which a stage's SQL reads under `name`."""
 
     name: str
-    table: CopiedTable
+    stage: int
+    is_whole: bool
+    """Whether each task reads all rows. Otherwise it reads only its own hash partitions."""
+
+
+class Stage(msgspec.Struct, frozen=True):
+    """A step of a query (rule U1). Stages are numbered by their place in a list, after those that they read.
+
+    A stage that reads tables or hash partitions is divided into tasks, each of which reads a part of them. Any other
+    has one task.
+    """
+
     sql: ColumnarSql
+    tables: tuple[CopiedTable, ...] = ()
+    table_names: tuple[str, ...] = ()
+    inputs: tuple[StageInput, ...] = ()
+    is_shuffled: bool = False
+    """Whether the last column of `sql` is the number of the hash partition that each row goes to."""
+
+    @property
+    def reads_partitions(self) -> bool:
+        return not all(source.is_whole for source in self.inputs)
+
+    @property
+    def is_divided(self) -> bool:
+        return bool(self.tables) or self.reads_partitions
+
+
+class Spread(msgspec.Struct, frozen=True):
+    """How the tables and hash partitions of one query are divided among tasks."""
+
+    partitions: int
+    groups: frozenset[int] = frozenset()
+    """The groups whose tables are divided by bucket, because some node has the whole of each bucket (rule U2)."""
+    forced: str = ""
+    """The kind of exchange to use wherever it is possible, broadcast or shuffle, or "" to choose by cost."""
+
+
+class StageReport(msgspec.Struct, array_like=True):
+    """What EXPLAIN and the console show of a stage."""
+
+    tables: tuple[str, ...]
+    inputs: tuple[int, ...]
+    exchange: str
+    """How the output is sent on: shuffle, broadcast, gather, or result for the last stage."""
+    nodes: tuple[int, ...] = ()
+    rows: int = 0
+    tasks: int = 0
+    running_tasks: int = 0
+    reruns: int = 0
+
+
+def stage_reports(stages: Sequence[Stage]) -> list[StageReport]:
+    """Describe stages that have not begun."""
+    broadcast = {source.stage for stage in stages if stage.is_divided for source in stage.inputs}
+    reports = []
+    for number, stage in enumerate(stages):
+        exchange = "shuffle" if stage.is_shuffled else "broadcast" if number in broadcast else "gather"
+        inputs = tuple(sorted({source.stage for source in stage.inputs}))
+        reports.append(StageReport(stage.table_names, inputs, exchange))
+    reports[-1].exchange = "result"
+    return reports
+
+
+class Distribution(NamedTuple):
+    """What decides whether a query is spread over the nodes."""
+
+    setting: str
+    """The value of `txndb.distribution`."""
+    work_us: float
+    """The estimated time of the query in one DuckDB."""
+    scans: int
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True):
@@ -170,15 +238,15 @@ class ColumnarRead(Protocol):
     """A handle for querying columnar copies that are up to date as of a snapshot."""
 
     summaries: Summaries
-    is_distributed: bool
-    """Whether no single node holds all the needed ranges, so that each table is read on its own nodes by a
-    `Fragment`.
-    """
+    spread: Spread | None
+    """None if one node runs the whole query, which must then have a single stage."""
+    reports: list[StageReport]
+    """The stages of a spread query, once it runs."""
     nodes: set[int]
-    """The nodes whose copies have answered."""
+    """The nodes that have computed the result."""
 
-    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
-        """Return the result as an Arrow table. Raises `ColumnarError`."""
+    async def run(self, stages: Sequence[Stage]) -> Any:
+        """Return the result of the last stage as an Arrow table. Raises `ColumnarError`."""
 
 
 class ColumnarCopies:
@@ -190,7 +258,7 @@ class ColumnarCopies:
         """Return the reason why this node cannot use columnar copies, or "" if it can."""
         return "this server is no node of a cluster"
 
-    async def open(self, demand: Demand) -> ColumnarRead:
+    async def open(self, demand: Demand, distribution: Distribution) -> ColumnarRead:
         """Bring the demanded tables' copies up to the timestamp `demand.at`, and return a handle for querying them.
 
         Raise `ColumnarError` if they cannot be used.

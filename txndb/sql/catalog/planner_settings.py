@@ -18,6 +18,7 @@ class PlannerSettings(msgspec.Struct, frozen=True, cache_hash=True):
     false_statistics: int = 0
     """For tests, a seed from which the planner makes up table statistics, or 0 to use the real ones."""
     columnar: str = "auto"
+    distribution: str = "auto"
 
 
 _shared = lru_cache(maxsize=64)(PlannerSettings)
@@ -48,4 +49,5 @@ def planner_settings(get: Callable[[str], str]) -> PlannerSettings:
         get("join_collapse_limit") != "1",
         int(get("txndb.false_statistics")),
         get("txndb.columnar"),
+        get("txndb.distribution"),
     )

@@ -55,7 +55,11 @@ class Parameters:
         if not is_constant(expr):
             raise ColumnarError("an argument is not a constant, but columnar execution requires one")
         self.wanted[id(expr)] = expr
-        return None if self._known is None else self._known[id(expr)]
+        if self._known is None:
+            return None
+        if id(expr) not in self._known:
+            raise ColumnarError("a constant expression was not evaluated in advance")
+        return self._known[id(expr)]
 
     def add(self, value: Datum, type_: SqlType) -> Value:
         yield_point(5)

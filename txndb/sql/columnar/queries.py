@@ -3,24 +3,23 @@
 Scans, filters, projections and inner joins are merged into one SELECT, so that DuckDB is free to order the joins. Most
 other operators wrap their input in a subquery. All names in the SQL are generated and unique.
 
-In a distributed query, each table is read by a fragment: a separate query that runs on the nodes that hold the table's
-ranges. A fragment includes the filters, projections and partial aggregates directly above the scan.
+A distributed query is translated in the same way. Before each operator, `exchanges` moves the rows to where it needs
+them, which ends a stage.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
-from itertools import count
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
 from txndb.errors import ColumnarError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.columnar import (
-    ColumnarSql,
     ColumnSummary,
     CopiedTable,
-    Fragment,
+    Spread,
+    Stage,
     Summaries,
     columnar_option,
     copied_table,
@@ -28,13 +27,25 @@ from txndb.sql.catalog.columnar import (
 )
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
 from txndb.sql.columnar import values as v
-from txndb.sql.columnar.aggregates import ROWS_MAX, Accumulate, aggregate, count_of, sort_item, window
-from txndb.sql.columnar.conditions import Conditions, reads_outer
+from txndb.sql.columnar.aggregates import ROWS_MAX, aggregate, count_of, sort_item, window
+from txndb.sql.columnar.calls import comparable
+from txndb.sql.columnar.conditions import reads_outer
+from txndb.sql.columnar.exchanges import Exchanges, joined_division
 from txndb.sql.columnar.expressions import Expressions, Parameters
+from txndb.sql.columnar.grouping import Calls, grouped
+from txndb.sql.columnar.plan_shapes import (
+    correlated_lookup,
+    group_key_id,
+    join_equalities,
+    needed_columns,
+    rank_limits,
+)
+from txndb.sql.columnar.relations import Division, Key, Relation, SqlWriter, hash_key, key_of
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Col, Expr, columns_of
+from txndb.sql.plan.expr import Col, Expr, WindowCall, columns_of
 from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.plan.physical import SpreadQuery
 from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.zones import UTC, Zone
 
@@ -43,51 +54,16 @@ GROUPING_DEPTH_MAX: Final = 14
 
 Each level doubles DuckDB's planning time, and planning cannot be interrupted (rule V7).
 """
-_PARAMETER: Final = re.compile(r"\$(p\d+)")
+DUPLICATES_MIN: Final = 3
+"""Tasks remove the duplicates of an aggregate with DISTINCT before they send them, if each value occurs this often."""
+SHUFFLED_GROUPS_MIN: Final = 1000
+"""With this many groups, the input of an aggregate with DISTINCT is divided evenly enough by the groups alone."""
+_SUBQUERY_LIMITS: Final = {ApplyKind.EXISTS: " LIMIT 1", ApplyKind.SCALAR: " LIMIT 2", ApplyKind.SET: ""}
 _DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Project, lo.Aggregation, lo.Apply)
 """The operators, besides inner joins, that may appear above a reference to an outer row in a correlated subquery.
 
 A query with any other operator there is not translated, so that DuckDB never has to decorrelate it.
 """
-
-
-class Relation(NamedTuple):
-    """The clauses of a SELECT that is being built."""
-
-    source: str
-    values: dict[int, Value]
-    """The value of each column, by id. Columns that nothing reads are missing."""
-    conditions: tuple[str, ...] = ()
-    order: tuple[tuple[str, str], ...] = ()
-    """The keys and directions of the order that the rows must have."""
-    beside: CopiedTable | None = None
-    """If this SELECT is a fragment of a distributed query, the table on whose nodes it will run. Otherwise None."""
-
-    @property
-    def from_where(self) -> str:
-        return self.source + (f" WHERE {' AND '.join(self.conditions)}" if self.conditions else "")
-
-    @property
-    def order_by(self) -> str:
-        return f" ORDER BY {', '.join(map(' '.join, self.order))}" if self.order else ""
-
-
-class SelectList:
-    """The select list of a generated subquery. `define` adds an expression, once, and returns its column name."""
-
-    def __init__(self, new_name: Callable[[str], str]) -> None:
-        self._new_name = new_name
-        self.names: dict[str, str] = {}
-
-    def define(self, sql: str) -> str:
-        if sql not in self.names:
-            self.names[sql] = self._new_name(sql)
-        return self.names[sql]
-
-    def __str__(self) -> str:
-        return (
-            ", ".join(f"{sql} AS {name}" for sql, name in self.names.items()) or f"1 AS {self._new_name('1')}"
-        )
 
 
 class Translator:
@@ -100,59 +76,63 @@ class Translator:
         summaries: Summaries | None = None,
         constants: Mapping[int, Datum] | None = None,
         zone: Zone = UTC,
-        *,
-        is_distributed: bool = False,
     ) -> None:
         self.parameters = Parameters(constants)
-        self.fragments: list[Fragment] = []
         self.tables: dict[int, TableDesc] = {}
         self.columns_read: list[tuple[TableDesc, int]] = []
         """The table of each scan, and how many columns it reads."""
         self._summaries = summaries
         self._zone = zone
-        self._is_distributed = is_distributed
-        self._numbers = count(1)
-        self._conditions = Conditions()
+        self._writer = SqlWriter(self.parameters)
+        self._closed = self._writer.closed
+        self._spread: Spread | None = None
+        self._plan: SpreadQuery | None = None
+        self._exchanges = Exchanges(self._writer, None, {})
+        self._needed: dict[lo.Logical, frozenset[int]] = {}
+        self._rank_limits: dict[lo.Logical, Expr] = {}
         self._grouping_depth = 0
         self._outer: dict[int, Value] = {}
         self._correlated: set[int] = set()
+        self._per_row: frozenset[int] = frozenset()
+        """The parameters whose values depend on a row of an enclosing query. What reads them stays in that row's task.
+        """
+        self._beside_outer_rows: dict[lo.Logical, Relation] = {}
+        """The inputs of correlated subqueries that have been moved to the tasks of the outer rows."""
         self._sets: dict[int, tuple[Value, str]] = {}
-        self._ctes: dict[int, tuple[str, Relation]] = {}
+        self._ctes: dict[int, Relation] = {}
+        self._with_clauses: list[str] = []
 
-    def query(self, node: lo.Logical) -> tuple[ColumnarSql, list[Col]]:
-        """Return the DuckDB query for a plan, and the plan columns that it outputs. NUMERIC values are
+    def spread_query(self, plan: SpreadQuery, spread: Spread) -> tuple[list[Stage], list[Col]]:
+        """Like `query`, but for running on many nodes."""
+        self._spread = spread
+        self._plan = plan
+        self._exchanges = Exchanges(self._writer, spread, plan.widths)
+        self._needed = needed_columns(plan.query)
+        self._rank_limits = rank_limits(plan.query)
+        return self.query(plan.query)
+
+    def query(self, node: lo.Logical) -> tuple[list[Stage], list[Col]]:
+        """Return the stages that compute a plan, and the plan columns that the last one outputs. NUMERIC values are
         output as text.
         """
         try:
-            rows = self._local(node)
+            rows = self._exchanges.gathered(self._relation(node))
         except RecursionError:
             raise ColumnarError("the statement is nested too deeply") from None
         if any(column.id in self._sets for column in node.columns):
             raise ColumnarError("the result of an IN subquery cannot be passed to the row executor")
         columns = [column for column in node.columns if column.id in rows.values]
         outputs = [_output(rows.values[column.id]) for column in columns] or ["true"]
-        ctes = ", ".join(f"{name} AS MATERIALIZED {one.source}" for name, one in self._ctes.values())
-        select = ", ".join(f"{sql} AS {self._name()}" for sql in outputs)
-        return self._sql(
+        ctes = ", ".join(self._with_clauses)
+        select = ", ".join(f"{sql} AS {self._writer.name()}" for sql in outputs)
+        self._exchanges.add_stage(
             f"{ctes and f'WITH {ctes} '}SELECT {select} FROM {rows.from_where}{rows.order_by}"
-        ), columns
-
-    def _sql(self, text: str) -> ColumnarSql:
-        if len(text) > v.TEXT_CHARACTERS_MAX:
-            raise ColumnarError("the statement is too large")
-        return ColumnarSql(text, {name: self.parameters.values[name] for name in _PARAMETER.findall(text)})
-
-    def _name(self) -> str:
-        return f"n{next(self._numbers)}"
-
-    def _column_name(self, definition: str) -> str:
-        name = self._name()
-        self._conditions.note_definition(name, definition)
-        return name
+        )
+        return self._exchanges.stages, columns
 
     def _filtered(self, rows: Relation, exprs: Sequence[Expr]) -> Relation:
         return rows._replace(
-            conditions=(*rows.conditions, *self._conditions.translate(self._over(rows), exprs))
+            conditions=(*rows.conditions, *self._writer.conditions.translate(self._over(rows), exprs))
         )
 
     def _over(self, *relations: Relation) -> Expressions:
@@ -160,6 +140,8 @@ class Translator:
         return Expressions(self.parameters, self._zone, columns, self._outer, self._sets)
 
     def _relation(self, node: lo.Logical) -> Relation:
+        if node in self._beside_outer_rows:
+            return self._beside_outer_rows.pop(node)
         translate = _OPERATORS.get(type(node))
         if translate is None:
             raise ColumnarError("the query reads something other than tables")
@@ -178,41 +160,40 @@ class Translator:
         self._grouping_depth -= groups
         if len(rows.source) > v.TEXT_CHARACTERS_MAX:
             raise ColumnarError("the statement is too large")
-        return rows
+        if self._plan is None:
+            return rows
+        needed = self._needed[node]
+        return rows._replace(
+            values={column: value for column, value in rows.values.items() if column in needed},
+            estimated_rows=self._plan.rows[node],
+        )
 
-    def _local(self, node: lo.Logical) -> Relation:
-        return self._gathered(self._relation(node))
+    def _is_per_row(self, node: lo.Logical) -> bool:
+        """Whether a part of a distributed query depends on a row of an enclosing query, so that it has no exchange."""
+        return bool(self._spread and self._per_row and self._per_row & lo.outer_params(node))
 
-    def _gathered(self, rows: Relation) -> Relation:
-        return rows if rows.beside is None else self._closed(rows)
+    def _input(self, node: lo.Logical, below: lo.Logical | None = None) -> Relation:
+        """Translate an input of an operator, by default its first, so that the operator can join the same SELECT."""
+        rows = self._relation(below or node.inputs()[0])
+        return self._exchanges.gathered(rows) if self._is_per_row(node) else rows
 
-    def _input(self, node: lo.Logical) -> Relation:
-        """Translate an operator's input, so that the operator can be added to the same SELECT.
+    def _keys(self, rows: Relation, exprs: Sequence[Expr]) -> list[Key]:
+        given = self._over(rows)
+        return [key_of(given.value(expr)) for expr in exprs]
 
-        If the input is a per-node fragment and the operator reads a value from an enclosing query, the fragment is
-        ended first.
-        """
-        rows = self._relation(node.inputs()[0])
-        return self._gathered(rows) if any(map(reads_outer, lo.exprs_of(node))) else rows
+    def _together_by(self, rows: Relation, exprs: Sequence[Expr]) -> Relation:
+        return rows if rows.division is None else self._exchanges.together_by(rows, self._keys(rows, exprs))
 
-    def _subquery(self, select: SelectList, rows: Relation, tail: str = "") -> str:
-        """Complete a SELECT, and return the SQL by which a FROM clause reads it.
-
-        That is the SELECT in parentheses, or, if it runs on a table's nodes, the name of a new entry in
-        `self.fragments`.
-        """
-        text = f"SELECT {select} FROM {rows.from_where}{tail}"
-        if rows.beside is None:
-            return f"({text})"
-        self.fragments.append(Fragment(self._name(), rows.beside, self._sql(text)))
-        return self.fragments[-1].name
-
-    def _closed(self, rows: Relation, tail: str = "", select: SelectList | None = None) -> Relation:
-        """Wrap a relation in a subquery, and return a relation that selects from it."""
-        select = select or SelectList(self._column_name)
-        values = {column: value.mapped(select.define) for column, value in rows.values.items()}
-        order = tuple((select.define(key), direction) for key, direction in rows.order)
-        return Relation(self._subquery(select, rows, tail), values, (), order)
+    def _key_pairs(
+        self, sides: Sequence[tuple[Expr, Expr]], left: Relation, right: Relation
+    ) -> list[tuple[Key, Key]]:
+        """Translate the operands of equalities exactly as the comparisons will (rule U4)."""
+        given = self._over(left, right)
+        pairs = []
+        for mine, theirs in sides:
+            left_sql, right_sql = comparable(given, [given.value(mine), given.value(theirs)])
+            pairs.append((hash_key(left_sql, mine.type), hash_key(right_sql, theirs.type)))
+        return pairs
 
     # --- scans
 
@@ -225,27 +206,24 @@ class Translator:
         if node.child_scans is None:
             rows = self._table(node, read)
         else:
-            rows = self._union(
-                [self._child_scan(node, child, read) for child in node.child_scans], "UNION ALL"
-            )
+            rows = self._union([self._child_scan(child, read) for child in node.child_scans], "UNION ALL")
         early = [one for one in node.filters if not reads_outer(one)]
         rows = self._filtered(rows, early)
         if late := [one for one in node.filters if reads_outer(one)]:
-            rows = self._filtered(self._gathered(rows), late)
+            rows = self._filtered(self._exchanges.gathered(rows) if self._is_per_row(node) else rows, late)
         return rows._replace(
             values={column: value for column, value in rows.values.items() if column in needed}
         )
 
-    def _child_scan(self, node: lo.Scan, child: lo.Scan, read: set[int]) -> Relation:
+    def _child_scan(self, child: lo.Scan, read: set[int]) -> Relation:
         rows = self._table(child, read)
         if rows.values.keys() != read:
             raise ColumnarError("a system column of a partitioned or inherited table is not supported")
-        early = [one for one in node.filters if not reads_outer(one)] if self._is_distributed else []
-        return self._gathered(self._filtered(rows, early))
+        return rows
 
     def _table(self, node: lo.Scan, read: set[int]) -> Relation:
         table = node.table
-        alias = self._name()
+        alias = self._writer.name()
         if columnar_option(table) == "off":
             raise ColumnarError(f'the table "{table.name}" has columnar = off')
         copied = copied_table(table, 0)
@@ -255,9 +233,13 @@ class Translator:
             col.id: self._column(table, copied, column, col, alias) for column, col in pairs if col.id in read
         }
         self.columns_read.append((table, len(values)))
-        return Relation(
-            f"{copied.placeholder} AS {alias}", values, beside=copied if self._is_distributed else None
-        )
+        self._exchanges.add_table(copied, table.name)
+        division = None if self._spread is None else Division()
+        group_id = copied.group[0]
+        if self._spread is not None and group_id in self._spread.groups:
+            group_key = values.get(group_key_id(node))
+            division = Division((frozenset([key_of(group_key)] if group_key else []),), group_id)
+        return Relation(f"{copied.placeholder} AS {alias}", values, division=division)
 
     def _column(
         self, table: TableDesc, copied: CopiedTable, column: ColumnDesc, col: Col, alias: str
@@ -310,69 +292,32 @@ class Translator:
         )
 
     def _sort(self, node: lo.Sort) -> Relation:
-        rows = self._local(node.input)
+        rows = self._input(node)
         given = self._over(rows)
         order = [sort_item(given.value(item.expr), item.descending, item.nulls_first) for item in node.items]
         return self._closed(rows._replace(order=(*order, *rows.order)))  # the sort is stable
 
     def _limit(self, node: lo.Limit) -> Relation:
-        rows = self._local(node.input)
+        rows = self._input(node)
         given = self._over()
-        tail = rows.order_by
-        for word, bound in (("LIMIT", node.limit), ("OFFSET", node.offset)):
-            if bound is not None and (number := count_of(given, bound, 0)) is not None:
-                tail += f" {word} {number}"
+        limit, offset = (bound and count_of(given, bound, 0) for bound in (node.limit, node.offset))
+        first_rows = f"{rows.order_by} LIMIT {limit} + {offset or 0}" if limit else ""
+        rows = self._exchanges.gathered(rows, first_rows)
+        tail = rows.order_by + (f" LIMIT {limit}" if limit else "") + (f" OFFSET {offset}" if offset else "")
         return self._closed(rows, tail)
 
-    def _grouped(
-        self,
-        rows: Relation,
-        keys: dict[int, Value],
-        calls: Callable[[Callable[[bool], Accumulate]], dict[int, Value]],
-    ) -> Relation:
-        """Translate a GROUP BY on `keys`. In a distributed query, each node computes partial aggregates, which are
-        merged.
-
-        `calls` translates the aggregates, and returns them by column id. It is given a function that takes a DISTINCT
-        flag and returns the `Accumulate` to use.
-        """
-        inputs, groups, merged = (SelectList(self._column_name) for _ in range(3))
-
-        def define(sql: str, merge: str) -> str:
-            return (
-                groups.define(sql) if rows.beside is None else merged.define(f"{merge}({groups.define(sql)})")
-            )
-
-        def accumulate(is_distinct: bool) -> Accumulate:
-            return lambda function, argument: define(
-                f"{function}({'DISTINCT ' * is_distinct}{inputs.define(argument)})",
-                "sum" if function == "count" else function,
-            )
-
-        values = calls(accumulate)
-        any_one = accumulate(False)
-        names = [inputs.define(key.key) for key in keys.values()]
-        for (column, key), name in zip(keys.items(), names, strict=True):
-            sql = define(name, "") if key.key == key.sql else any_one("min", key.sql)
-            values[column] = key._replace(
-                sql=sql, display_scale=key.display_scale and any_one("min", key.display_scale)
-            )
-        if not groups.names:
-            any_one("count", "1")
-        partial_names = [groups.define(name) for name in names]
-        below = Relation(f"(SELECT {inputs} FROM {rows.from_where})", {}, beside=rows.beside)
-        source = self._subquery(groups, below, _group_by(names))
-        if rows.beside is not None:
-            source = self._subquery(merged, Relation(source, {}), _group_by(partial_names))
-        return Relation(source, values)
+    def _grouped(self, node: lo.Logical, rows: Relation, keys: dict[int, Value], calls: Calls) -> Relation:
+        group_count = self._plan.rows[node] if self._plan else 1.0
+        return grouped(self._writer, self._exchanges, rows, keys, calls, group_count)
 
     def _aggregation(self, node: lo.Aggregation) -> Relation:
         rows = self._input(node)
-        if any(call.distinct for call in node.aggregates):
-            rows = self._gathered(rows)
+        if rows.division is not None and any(call.distinct for call in node.aggregates):
+            rows = self._for_distinct_aggregates(node, rows)
         given = self._over(rows)
         made = list(zip(node.columns[len(node.keys) :], node.aggregates, strict=True))
         return self._grouped(
+            node,
             rows,
             {column.id: given.value(key) for column, key in zip(node.columns, node.keys, strict=False)},
             lambda accumulate: {
@@ -380,32 +325,59 @@ class Translator:
             },
         )
 
+    def _for_distinct_aggregates(self, node: lo.Aggregation, rows: Relation) -> Relation:
+        """Bring the duplicates of each aggregate with DISTINCT to one task, so that no value counts twice."""
+        assert self._plan is not None
+        arguments = [call.args[0] for call in node.aggregates if call.distinct]
+        # With one argument, the rows of a group need not meet, which matters if there are few groups.
+        keys = [*node.keys, arguments[0]] if len(set(self._keys(rows, arguments))) == 1 else list(node.keys)
+        if rows.is_together_by(self._keys(rows, keys)):
+            return rows
+        distinct_rows = self._plan.distinct_rows[node]
+        if (
+            all(call.distinct or call.name in ("min", "max") for call in node.aggregates)
+            and all(value.is_plain for value in rows.values.values())
+            and distinct_rows * DUPLICATES_MIN < rows.estimated_rows
+        ):
+            rows = self._closed(rows._replace(order=(), estimated_rows=distinct_rows))
+            rows = rows._replace(source=f"(SELECT DISTINCT * FROM {rows.source})")
+        if self._plan.rows[node] >= SHUFFLED_GROUPS_MIN:
+            keys = list(node.keys)
+        return self._together_by(rows, keys)
+
     def _distinct(self, node: lo.Distinct) -> Relation:
         rows = self._input(node)
         if not node.on and not rows.order:
-            return self._unique(rows, node.columns)
-        rows = self._gathered(rows)
-        keys = ", ".join(self._over(rows).value(key).key for key in node.on or node.columns)
-        return self._closed(rows, f" QUALIFY row_number() OVER (PARTITION BY {keys}{rows.order_by}) = 1")
+            return self._unique(node, rows)
+        keys = node.on or node.columns
+        rows = self._first_of_each(rows, keys)
+        if rows.is_together_by(self._keys(rows, keys)):
+            return rows
+        return self._first_of_each(self._together_by(rows, keys), keys)
 
-    def _unique(self, rows: Relation, columns: Sequence[Col]) -> Relation:
-        if not columns:
+    def _first_of_each(self, rows: Relation, keys: Sequence[Expr]) -> Relation:
+        partition = ", ".join(key.sql for key in self._keys(rows, keys))
+        return self._closed(rows, f" QUALIFY row_number() OVER (PARTITION BY {partition}{rows.order_by}) = 1")
+
+    def _unique(self, node: lo.Logical, rows: Relation) -> Relation:
+        if not node.columns:
             raise ColumnarError("DISTINCT without columns is not supported")
+        given = self._over(rows)
         return self._grouped(
-            rows, {column.id: self._over(rows).value(column) for column in columns}, lambda _: {}
+            node, rows, {column.id: given.value(column) for column in node.columns}, lambda _: {}
         )
 
     def _window(self, node: lo.Window) -> Relation:
-        rows = self._local(node.input)
+        rows = self._input(node)
         first = node.calls[0]
         if rows.order and not isinstance(node.input, lo.Window) and not first.order:
             raise ColumnarError("a window that relies on the order of its input is not supported")
+        if rows.division is not None and node in self._rank_limits:
+            rows = self._ranked_first(rows, first, self._rank_limits[node])
+        rows = self._in_window_order(self._together_by(rows._replace(order=()), first.partition), first)
         given = self._over(rows)
-        select = SelectList(self._column_name)
+        select = self._writer.select_list()
         partition = [given.value(key) for key in first.partition]
-        rows = rows._replace(
-            order=tuple(sort_item(given.value(key), *direction) for key, *direction in first.order)
-        )
         over = (
             f"PARTITION BY {', '.join(key.key for key in partition)}" if partition else ""
         ) + rows.order_by
@@ -415,38 +387,55 @@ class Translator:
         rows = self._closed(rows._replace(order=order), select=select)
         return rows._replace(values=rows.values | values)
 
+    def _in_window_order(self, rows: Relation, call: WindowCall) -> Relation:
+        given = self._over(rows)
+        return rows._replace(
+            order=tuple(sort_item(given.value(key), *direction) for key, *direction in call.order)
+        )
+
+    def _ranked_first(self, rows: Relation, call: WindowCall, limit: Expr) -> Relation:
+        """Keep in each task only the rows that can have a rank of at most `limit`, as for FETCH FIRST … WITH TIES."""
+        rows = self._in_window_order(rows, call)
+        tail = f" QUALIFY rank() OVER ({rows.order_by}) <= {self._over().value(limit).sql}"
+        return self._closed(rows, tail)
+
     # --- operators with two inputs
 
     def _join(self, node: lo.Join) -> Relation:
-        left = self._local(node.left)
-        right = self._local(node.right)
-        if node.kind == JoinKind.RIGHT:
+        left = self._input(node, node.left)
+        right = self._input(node, node.right)
+        kind = node.kind
+        if kind == JoinKind.RIGHT:
+            kind = JoinKind.LEFT
             left, right = right, left
-        if node.kind != JoinKind.INNER:
-            left = self._closed(left) if node.kind == JoinKind.FULL else left
+        sides = join_equalities(node.conditions, left.values.keys(), right.values.keys())
+        left, right = self._exchanges.for_join(kind, left, right, partial(self._key_pairs, sides))
+        if kind != JoinKind.INNER:
+            left = self._closed(left) if kind == JoinKind.FULL else left
             right = self._closed(right)
-        conditions = self._conditions.translate(
-            self._over(left, right), node.conditions, left=left.values, is_inner=node.kind == JoinKind.INNER
+        conditions = self._writer.conditions.translate(
+            self._over(left, right), node.conditions, left=left.values, is_inner=kind == JoinKind.INNER
         )
-        values = left.values if node.kind in (JoinKind.SEMI, JoinKind.ANTI) else left.values | right.values
+        values = left.values if kind in (JoinKind.SEMI, JoinKind.ANTI) else left.values | right.values
         order = left.order if node.keeps_order else ()
-        if node.kind == JoinKind.INNER:
+        division = joined_division(kind, left.division, right.division)
+        if kind == JoinKind.INNER:
             conditions = (*left.conditions, *right.conditions, *conditions)
-            return Relation(f"({left.source} CROSS JOIN {right.source})", values, conditions, order)
-        kind = node.kind.replace("RIGHT", "LEFT")
-        condition = " AND ".join(conditions) or "true"
-        return Relation(
-            f"({left.source} {kind} JOIN {right.source} ON {condition})", values, left.conditions, order
-        )
+            return Relation(f"({left.source} CROSS JOIN {right.source})", values, conditions, order, division)
+        source = f"({left.source} {kind} JOIN {right.source} ON {' AND '.join(conditions) or 'true'})"
+        return Relation(source, values, left.conditions, order, division)
 
     def _union(self, branches: Sequence[Relation], operator: str) -> Relation:
         """Combine relations that have the same columns with the set operator `operator`, such as "UNION ALL"."""
         if not branches:
             raise ColumnarError("a partitioned table has no partitions to scan")
+        is_divided = operator == "UNION ALL" and all(branch.division is not None for branch in branches)
+        if not is_divided:
+            branches = [self._exchanges.gathered(branch) for branch in branches]
         selects: list[list[str]] = [[] for _ in branches]
 
         def define(parts: list[str]) -> str:
-            name = self._column_name(" ".join(parts))
+            name = self._writer.column_name(" ".join(parts))
             for select, part in zip(selects, parts, strict=True):
                 select.append(f"{part} AS {name}")
             return name
@@ -459,12 +448,17 @@ class Translator:
             f"SELECT {', '.join(select) or 1} FROM {branch.from_where}"
             for select, branch in zip(selects, branches, strict=True)
         ]
-        return Relation(f"({f' {operator} '.join(texts)})", values)
+        return Relation(
+            f"({f' {operator} '.join(texts)})",
+            values,
+            division=Division() if is_divided else None,
+            estimated_rows=sum(branch.estimated_rows for branch in branches),
+        )
 
     def _set_operation(self, node: lo.SetOp) -> Relation:
         sides = []
         for side in node.inputs():
-            rows = self._local(side)
+            rows = self._input(node, side)
             if rows.order and node.all:
                 raise ColumnarError("UNION ALL of queries with ORDER BY is not supported")
             pairs = zip(node.columns, side.columns, strict=True)
@@ -473,7 +467,7 @@ class Translator:
             )
         rows = self._union(sides, node.op + " ALL" * (node.all or node.op == "UNION"))
         if node.op == "UNION":
-            return rows if node.all else self._unique(rows, node.columns)
+            return rows if node.all else self._unique(node, rows)
         if not all(value.is_plain for value in rows.values.values()):
             raise ColumnarError(
                 f"{node.op} of values that may be equal without being identical is not supported"
@@ -483,14 +477,23 @@ class Translator:
     def _apply(self, node: lo.Apply) -> Relation:
         if node.kind not in (ApplyKind.SCALAR, ApplyKind.EXISTS, ApplyKind.SET):
             raise ColumnarError("lateral and array subqueries are not supported")
-        rows = None if node.first else self._local(node.input)
-        for column, index in node.outer:
+        rows = None if node.first else self._input(node)
+        enclosing = self._per_row
+        if node.outer:
             assert rows is not None
-            self._outer[index] = self._over(rows).value(column)
-            self._correlated.add(index)
-        inner = self._local(node.subplan)
+            rows = self._beside_subquery(node, rows)
+            self._outer |= {index: self._over(rows).value(column) for column, index in node.outer}
+        own_params = {index for _, index in node.outer}
+        self._correlated |= own_params
+        self._per_row |= own_params
+        inner = self._relation(node.subplan)
+        if self._is_per_row(node.subplan):
+            enclosing |= {node.param} if node.param is not None else set()
+        elif self._spread is not None:
+            inner = self._exchanges.stored(inner, _SUBQUERY_LIMITS[node.kind])
         made = node.columns[-1].id
-        self._correlated.difference_update(index for _, index in node.outer)
+        self._correlated -= own_params
+        self._per_row = enclosing
         if node.kind == ApplyKind.EXISTS:
             value = v.boolean(f"EXISTS (SELECT 1 FROM {inner.from_where})")
         else:
@@ -499,24 +502,47 @@ class Translator:
             value = value.mapped(lambda sql: f"(SELECT {sql} FROM {inner.from_where})")
             if node.param is not None:
                 self._outer[node.param] = value
-        rows = rows or self._local(node.input)
+        rows = rows or self._input(node)
         if node.kind == ApplyKind.SET:
             self._sets[made] = value, inner.from_where
             return rows
         return rows._replace(values=rows.values | {made: value})
 
+    def _beside_subquery(self, node: lo.Apply, rows: Relation) -> Relation:
+        """Bring each outer row together with the rows that its correlated subquery reads, as for a left join."""
+        if self._spread is None:
+            return rows
+        lookup = None if node.kind == ApplyKind.SET or self._is_per_row(node) else correlated_lookup(node)
+        if lookup is None:
+            return self._exchanges.gathered(rows)
+        searched, sides = lookup
+        rows, inner = self._exchanges.for_join(
+            JoinKind.LEFT, rows, self._relation(searched), partial(self._key_pairs, sides)
+        )
+        self._beside_outer_rows[searched] = inner._replace(division=None)
+        return rows
+
     def _shared(self, node: lo.Shared) -> Relation:
         if node.number not in self._ctes:
-            rows = self._local(node.input)
+            rows = self._relation(node.input)
             values = {at: self._over(rows).value(column) for at, column in enumerate(node.input.columns)}
-            self._ctes[node.number] = self._name(), self._closed(rows._replace(values=values))
-        name, rows = self._ctes[node.number]
+            self._ctes[node.number] = self._computed_once(node, rows._replace(values=values))
+        rows = self._ctes[node.number]
         values = {column.id: rows.values[at] for at, column in enumerate(node.columns)}
-        return self._closed(rows._replace(source=name, values=values))
+        return self._closed(rows._replace(values=values))
 
-
-def _group_by(names: Sequence[str]) -> str:
-    return f" GROUP BY {', '.join(names)}" if names else ""
+    def _computed_once(self, node: lo.Shared, rows: Relation) -> Relation:
+        if self._spread is None:
+            rows = self._closed(rows)
+            name = self._writer.name()
+            self._with_clauses.append(f"{name} AS MATERIALIZED {rows.source}")
+            return rows._replace(source=name)
+        if self._is_per_row(node):
+            raise ColumnarError("this kind of correlated subquery is not supported")
+        keys = [key_of(value) for value in rows.values.values() if not value.type.is_nondeterministic]
+        if rows.division is None or not keys or self._exchanges.is_small(rows):
+            return self._exchanges.stored(rows)
+        return self._exchanges.shuffled(rows, keys[:1])
 
 
 def _output(value: Value) -> str:

@@ -13,6 +13,7 @@ from txndb.errors import ColumnarError, FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import interruptible
+from txndb.sql.catalog.columnar import StageReport, stage_reports
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
 from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.planner_settings import planner_settings
@@ -22,6 +23,7 @@ from txndb.sql.commands.prepare import bind_arguments
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators import columnar
+from txndb.sql.explain.columnar import add_stages
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Report, Style, format_report, milliseconds
 from txndb.sql.explain.instrumentation import Instrumentation
@@ -111,6 +113,8 @@ class _Explainer(Destination[None]):
         outcome = x.work.columnar if isinstance(root, ColumnarChoice) else plan.why_rows
         self.tree = _with_outcome(trees[-1 if isinstance(outcome, str) else 0], root, outcome)
         measured.annotate(self.tree)
+        if not isinstance(outcome, str):
+            add_stages(self.tree, x.work.columnar_stages, has_run=True)
         txn = execution.block.txn
         if txn is not None and txn.has_writes:
             self.tree.details["Transaction Ranges"] = await txn.count_ranges()
@@ -121,14 +125,18 @@ class _Explainer(Destination[None]):
         """
         root = shown = chosen.plan.root
         outcome: list[int] | str = chosen.plan.why_rows
+        stages: dict[int, list[StageReport]] = {}
         if isinstance(root, ColumnarChoice) and isinstance(chosen.operator, columnar.ColumnarChoice):
             try:
-                await chosen.operator.translate(x, counts=False)
+                parts = await chosen.operator.translate(x, counts=False)
+                stages = {part.number: stage_reports(part.stages) for part in parts if part.read.spread}
                 shown, outcome = root.columnar, []
             except ColumnarError as error:
                 shown = root.on_rows
                 outcome = error.message
-        return _with_outcome(await self._described(replace(chosen.plan, root=shown), x), root, outcome)
+        tree = await self._described(replace(chosen.plan, root=shown), x)
+        add_stages(tree, stages, has_run=False)
+        return _with_outcome(tree, root, outcome)
 
     async def _described(self, plan: Plan, x: ExecContext) -> Node:
         schema_of = partial(_schema_name, x.catalog) if self._options.style.verbose else None

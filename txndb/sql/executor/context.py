@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol
 from txndb.memory.budget import MemoryBudget, MemoryKind, Reservation
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
+from txndb.sql.catalog.columnar import StageReport
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
@@ -102,6 +103,7 @@ class StatementState:
     __slots__ = (
         "block",
         "columnar",
+        "columnar_stages",
         "columnar_us",
         "locked_parents",
         "locks_all_reads",
@@ -117,6 +119,8 @@ class StatementState:
     """The session's transaction, in which called functions run their statements."""
     columnar: list[int] | str
     """The nodes whose columnar copies have answered, or why none did. Only a plan that may use them sets this."""
+    columnar_stages: dict[int, list[StageReport]]
+    """The stages of each subplan on columnar copies, by its number. One that a single node ran has none."""
     columnar_us: dict[int, int]
     """The microseconds that each subplan on a columnar copy took to produce its first row, by the subplan's number."""
 

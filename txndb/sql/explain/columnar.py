@@ -5,10 +5,15 @@ It is shown as a single node, because DuckDB chooses its own join order and algo
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from itertools import islice
+
+from txndb.sql.catalog.columnar import StageReport
 from txndb.sql.explain.expressions import ExprPrinter, conjunction
 from txndb.sql.explain.nodes import Node
 from txndb.sql.explain.scans import ScanDescriber
 from txndb.sql.plan import logical as lo
+from txndb.sql.plan.physical import Physical, columnar_parts
 
 _OPERATIONS = {
     lo.Join: "Join",
@@ -56,3 +61,20 @@ def describe_columnar(query: lo.Logical, printer: ExprPrinter, scans: ScanDescri
     visit(query)
     details = {"Relations": relations, "Filter": conjunction(filters), "Operations": list(operations)}
     return Node("Custom Scan", "Custom Scan (Columnar)", {"Custom Plan Provider": "Columnar"}, details)
+
+
+def add_stages(tree: Node, stages: Mapping[int, Sequence[StageReport]], *, has_run: bool) -> None:
+    """Add a line for each stage to the nodes of the columnar subplans that are spread. `stages` is by their numbers."""
+    for child in tree.children:
+        add_stages(child, stages, has_run=has_run)
+    if tree.type != "Custom Scan" or tree.operator is None:
+        return
+    assert isinstance(tree.operator, Physical)
+    for part in islice(columnar_parts(tree.operator), 1):
+        for number, stage in enumerate(stages.get(part.number, ()), 1):
+            sources = [*stage.tables, *(f"stage {earlier + 1}" for earlier in stage.inputs)]
+            line = f"{stage.exchange} from {', '.join(sources)}"
+            if has_run:
+                nodes = ",".join(map(str, stage.nodes))
+                line += f" (nodes={nodes} tasks={stage.tasks} rows={stage.rows} reruns={stage.reruns})"
+            tree.details[f"Stage {number}"] = line

@@ -17,6 +17,7 @@ from txndb.sql.columnar.queries import Translator
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, Wanted, layout_fields
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
+from txndb.sql.optimizer.spreading import SpreadPlanner
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 
@@ -67,12 +68,22 @@ class ColumnarPlanner(PhysicalPlanner):
         cost = costs.of_columnar(
             len(translator.columns_read), scanned, on_rows.cost, on_rows.rows, len(columns)
         )
+        spreader = SpreadPlanner(self._context, self._row_planner)
+        spread = ph.SpreadQuery(
+            spreader.rewritten(node),
+            spreader.rows,
+            spreader.distinct_rows,
+            self._context.estimator.widths,
+            costs.of_columnar_work(scanned, on_rows.cost),
+            len(translator.columns_read),
+        )
         return ph.ColumnarRows(
             rows=on_rows.rows,
             startup_cost=cost,
             cost=cost,
             number=len(self.parts),
             query=node,
+            spread=spread,
             tables=tuple(copied_table(table, statistics(table).rows) for table in tables),
             constants=tuple(translator.parameters.wanted.values()),
             **layout_fields(node.columns),

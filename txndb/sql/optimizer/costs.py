@@ -85,9 +85,14 @@ COLUMNAR_OUTPUT: Final = 0.08
 """Converting one value of DuckDB's result to a Python value."""
 
 
+def of_columnar_work(values_read: float, row_cost: float) -> float:
+    """Estimate the part of DuckDB's time that grows with the data, and which several nodes can therefore share."""
+    return values_read * COLUMNAR_VALUE + row_cost / COLUMNAR_SPEEDUP
+
+
 def of_columnar(scans: int, values_read: float, row_cost: float, rows: float, width: int) -> float:
     """Estimate the cost of running a plan on columnar copies, from its cost in the row executor and its result size."""
-    work = scans * COLUMNAR_SCAN + values_read * COLUMNAR_VALUE + row_cost / COLUMNAR_SPEEDUP
+    work = scans * COLUMNAR_SCAN + of_columnar_work(values_read, row_cost)
     return COLUMNAR_QUERY + work + rows * (ROW + width * COLUMNAR_OUTPUT)
 
 

@@ -71,10 +71,13 @@ class PhysicalPlanner:
             return plan_append(self._context, node, wanted)
         return self._paths[node].best(wanted)
 
-    def _plan_join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
+    def join_search(self, node: lo.Join) -> JoinSearch:
         if node not in self._searches:
             self._searches[node] = JoinSearch(self._context, self.choose, self._paths, node)
-        return self._searches[node].best(wanted)
+        return self._searches[node]
+
+    def _plan_join(self, node: lo.Join, wanted: Wanted) -> ph.Physical:
+        return self.join_search(node).best(wanted)
 
     def _plan_filter(self, node: lo.Filter, wanted: Wanted) -> ph.Physical:
         below = self.choose(node.input, wanted)

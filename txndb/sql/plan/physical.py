@@ -469,11 +469,24 @@ class SharedRows(_Unary, frozen=True, eq=False, kw_only=True):
     number: int
 
 
+class SpreadQuery(msgspec.Struct, frozen=True, eq=False):
+    """A query in the form that suits running on many nodes, with the estimates that choose its exchanges."""
+
+    query: Logical
+    rows: dict[Logical, float]
+    distinct_rows: dict[Logical, float]
+    """For each aggregation with DISTINCT, the number of its input rows that differ in the columns that it reads."""
+    widths: dict[int, float]
+    work_us: float
+    scans: int
+
+
 class ColumnarRows(Physical, frozen=True, eq=False, kw_only=True):
     """The rows of a part of the statement, which DuckDB computes from the columnar copies of `tables`."""
 
     number: int
     query: Logical
+    spread: SpreadQuery
     tables: tuple[CopiedTable, ...]
     constants: tuple[Expr, ...]
     """The constant expressions of `query`. txndb evaluates them first, and passes the values to DuckDB as

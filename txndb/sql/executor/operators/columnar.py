@@ -16,7 +16,7 @@ from txndb.errors import ColumnarError, SqlError
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import interruptible
-from txndb.sql.catalog.columnar import ColumnarRead, ColumnarSql, Demand, Fragment
+from txndb.sql.catalog.columnar import ColumnarRead, Demand, Distribution, Stage
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.columnar.queries import Translator
 from txndb.sql.executor.codegen import Row
@@ -41,8 +41,7 @@ class TranslatedPart(NamedTuple):
 
     number: int
     read: ColumnarRead
-    sql: ColumnarSql
-    fragments: list[Fragment]
+    stages: list[Stage]
     columns: list[Col]
 
 
@@ -134,8 +133,10 @@ class ColumnarChoice(Operator):
             for one in self.parts
         ]
         for part, demand in zip(self.parts, demands, strict=True):
+            spread = part.plan.spread
+            distribution = Distribution(info.planner_settings.distribution, spread.work_us, spread.scans)
             try:
-                made.append(await _translated(x, part, await info.columnar.open(demand)))
+                made.append(await _translated(x, part, await info.columnar.open(demand, distribution)))
             except ColumnarError as error:  # the other parts still ask for their copies
                 errors.append(error)
         if errors:
@@ -146,9 +147,11 @@ class ColumnarChoice(Operator):
         with x.holding() as hold:
             chosen, results, nodes = self.columnar, {}, set[int]()
             x.work.columnar_us, began_us = {}, x.env.clock_us()
+            x.work.columnar_stages = {}
             try:
                 for part in await self.translate(x):
-                    table = await part.read.run(part.sql, part.fragments)
+                    table = await part.read.run(part.stages)
+                    x.work.columnar_stages[part.number] = part.read.reports
                     x.work.columnar_us[part.number] = (now_us := x.env.clock_us()) - began_us
                     began_us = now_us
                     results[~part.number], nodes = (
@@ -202,6 +205,10 @@ async def _translated(x: ExecContext, part: Part, read: ColumnarRead) -> Transla
         constants = dict(zip(map(id, part.plan.constants), part.constants((), x.params, x.env), strict=True))
     except SqlError as error:
         raise ColumnarError("evaluating a constant expression raised an error") from error
-    translator = Translator(read.summaries, constants, x.env.zone, is_distributed=read.is_distributed)
-    sql, columns = await interruptible(partial(translator.query, part.plan.query))
-    return TranslatedPart(part.plan.number, read, sql, translator.fragments, columns)
+    translator = Translator(read.summaries, constants, x.env.zone)
+    stages, columns = await interruptible(
+        partial(translator.query, part.plan.query)
+        if read.spread is None
+        else partial(translator.spread_query, part.plan.spread, read.spread)
+    )
+    return TranslatedPart(part.plan.number, read, stages, columns)

@@ -43,10 +43,11 @@ class JoinSearch:
     def __init__(self, context: PlanContext, choose: Chooser, paths: PathsByScan, join: Join) -> None:
         self._context = context
         self._choose = choose
-        self._graph = graph = JoinGraph(context, choose, join)
+        self.graph = graph = JoinGraph(context, choose, join)
         self._methods = JoinMethods(context, choose, paths, graph)
         self._neighbors = self._find_neighbors()
-        self._steps: list[tuple[int, int, Step]] = []
+        self.steps: list[tuple[int, int, Step]] = []
+        """The joins that were tried, each after those that make its two sets."""
         self._cheapest = {bit: leaf(bit, relation.plan) for bit, relation in graph.relations.items()}
         context.has_choices |= bool(context.tables)
         for left, right in self._exhaustive_pairs() or self._greedy_pairs():
@@ -54,14 +55,14 @@ class JoinSearch:
             self._consider_join(left, right)
 
     def _consider_join(self, left: int, right: int) -> None:
-        step = self._graph.step(left, right)
+        step = self.graph.step(left, right)
         both = left | right
-        self._steps.append((left, right, step))
+        self.steps.append((left, right, step))
         first = self._cheapest[left]
         second = self._cheapest[right]
         best = self._cheapest.get(both)
         paths = list(self._methods.order_preserving_paths(step, first, second, Wanted()))
-        if not (self._graph.is_rigid or self._context.is_draft):
+        if not (self.graph.is_rigid or self._context.is_draft):
             paths += self._methods.reordering_paths(step, first, second)
         for path in paths:
             if best is None or path.cost + GAIN_MIN < best.cost:
@@ -71,7 +72,7 @@ class JoinSearch:
         """Return the cheapest plan that provides a prefix of the requested sort order, or else the cheapest plan
         overall.
         """
-        best = self._cheapest[self._graph.all]
+        best = self._cheapest[self.graph.all]
         if wanted.order or wanted.fraction < 1.0:
             streaming = self._best_streaming_path(wanted)
             if streaming is not None and (
@@ -84,14 +85,14 @@ class JoinSearch:
         """Search again, for a join order whose first relation provides the wanted sort order or can stop early for a
         LIMIT.
         """
-        graph = self._graph
+        graph = self.graph
         drivers = [graph.relations[1]] if graph.is_rigid else graph.relations.values()
         best = {
             relation.bit: path
             for relation in drivers
             if relation.kind == JoinKind.INNER and (path := self._driver_path(relation, wanted))
         }
-        for left, right, step in self._steps:
+        for left, right, step in self.steps:
             yield_point(20)
             options = [(left, right, step)] if left in best else []
             if right in best and not graph.is_rigid:
@@ -108,7 +109,7 @@ class JoinSearch:
 
     def _driver_path(self, relation: Relation, wanted: Wanted) -> Path | None:
         equivalent_keys = (
-            (self._graph.equivalent(column, relation), descending) for column, descending in wanted.order
+            (self.graph.equivalent(column, relation), descending) for column, descending in wanted.order
         )
         order = tuple(
             (column_id, is_descending)
@@ -132,8 +133,8 @@ class JoinSearch:
 
     def _find_neighbors(self) -> dict[int, int]:
         """Return the relations that share a condition with each relation."""
-        neighbors = dict.fromkeys(self._graph.relations, 0)
-        for edge in self._graph.edges():
+        neighbors = dict.fromkeys(self.graph.relations, 0)
+        for edge in self.graph.edges():
             for bit in bits(edge):
                 neighbors[bit] |= edge ^ bit
         return neighbors
@@ -144,11 +145,11 @@ class JoinSearch:
 
     def _valid_order(self, a: int, b: int) -> tuple[int, int] | None:
         """Return two sets in an order in which they can be joined, if there is one."""
-        return next((pair for pair in ((a, b), (b, a)) if self._graph.may_join(*pair)), None)
+        return next((pair for pair in ((a, b), (b, a)) if self.graph.may_join(*pair)), None)
 
     def _exhaustive_pairs(self) -> list[tuple[int, int]]:
         """Return all connected pairs of sets, with subsets before their supersets, or [] if there are too many."""
-        graph = self._graph
+        graph = self.graph
         if len(graph.relations) > EXHAUSTIVE_RELATIONS or self._context.is_draft:
             return []
         neighbors = {bit: self._neighbors_of(bit) for bit in graph.relations}
@@ -174,14 +175,14 @@ class JoinSearch:
         return pairs if graph.all in neighbors else []
 
     def _greedy_pairs(self) -> list[tuple[int, int]]:
-        graph = self._graph
+        graph = self.graph
         starts = sorted((bit for bit in graph.relations if not bit & graph.special), key=graph.rows)
         count = 1 if self._context.is_draft else max(1, GREEDY_STEPS // len(graph.relations))
         pairs = {pair: None for start in starts[:count] for pair in self._greedy_sequence(start)}
         return sorted(pairs, key=lambda pair: (pair[0] | pair[1]).bit_count())
 
     def _greedy_sequence(self, joined: int) -> Iterator[tuple[int, int]]:
-        graph = self._graph
+        graph = self.graph
         neighbors = self._neighbors[joined]
         while joined != graph.all:
             yield_point(len(graph.relations))
