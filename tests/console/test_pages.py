@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import re
 from asyncio import Task
@@ -10,6 +11,7 @@ import pytest
 
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
 from txndb.releases.versions import Since
@@ -222,3 +224,27 @@ def test_replication_page_and_metrics_show_slots_and_subscriptions():
     assert "<b> | defaultdb | disabled" in text
     metrics = world.node(3).metrics()
     assert metrics['txndb_subscription_enabled{"database": "defaultdb", "subscription": "<b>"}'] == 0
+
+
+@pytest.mark.slow
+def test_copies_page_draws_the_stages_of_a_running_query(monkeypatch):
+    world, run = ConsoleWorld(3, 3), TaskRunner._run
+    may_end = asyncio.Event()
+
+    async def held_in_the_second_stage(runner, query, request):
+        if request.task.inputs:
+            await may_end.wait()
+        return await run(runner, query, request)
+
+    monkeypatch.setattr(TaskRunner, "_run", held_in_the_second_stage)
+    connection = world.connect(2)
+    world.execute(connection, "SET txndb.columnar = on", "SET txndb.distribution = shuffle")
+    running = world.start(connection.execute("SELECT count(DISTINCT k) FROM t"))
+    world.until(lambda: "3 running" in world.text("copies") and "rows: 100" in world.text("copies"))
+    page = world.text("copies")
+    assert "A query of node 2" in page
+    assert "Stage 1: shuffle of t tasks: 3 done nodes: 1, 2, 3 rows: 100, reruns: 0" in page
+    assert "Stage 3: result waiting" in page
+    world.loop.call_soon(may_end.set)
+    assert world.finish(running).rows == [(100,)]
+    assert "Stage" not in world.text("copies")

@@ -10,6 +10,7 @@ from typing import Final
 
 import pytest
 
+from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
@@ -56,6 +57,17 @@ def test_queries_match_postgresql_under_random_planner_settings(postgres_url: st
             if difference := PlanTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_distributed_queries_match_postgresql_with_each_kind_of_exchange(postgres_url: str) -> None:
+    counts: Counter[str] = Counter()
+    with closing(servers_by_seed(postgres_url, seeds(4))) as trials:
+        for seed, servers in trials:
+            if difference := ExchangeTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts["explained stages that gather"], counts
 
 
 @pytest.mark.fuzz

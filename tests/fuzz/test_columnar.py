@@ -12,6 +12,7 @@ import txndb
 from tests.support.fuzz.budget import seeds
 from tests.support.sql.columnar_answers import answer
 from txndb.cluster.columnar.dispatch import LocalRead
+from txndb.cluster.columnar.stages import StagedRead
 from txndb.errors import ColumnarError
 
 VALUES = {
@@ -216,8 +217,9 @@ class QueryGenerator:
 
 
 @pytest.mark.fuzz
-def test_columnar_and_row_engines_return_the_same_results(monkeypatch):
-    counts, run = Counter(), LocalRead.run
+@pytest.mark.parametrize(("read", "seed_count"), [(LocalRead, 6), (StagedRead, 2)])
+def test_columnar_and_row_engines_return_the_same_results(monkeypatch, read, seed_count):
+    counts, run = Counter(), read.run
 
     async def counted(*args):
         try:
@@ -232,18 +234,22 @@ def test_columnar_and_row_engines_return_the_same_results(monkeypatch):
         counts["on columns"] += 1
         return result
 
-    monkeypatch.setattr(LocalRead, "run", counted)
+    monkeypatch.setattr(read, "run", counted)
     with txndb.connect(":memory:", autocommit=True) as connection:
         connection.execute(
             "CREATE TYPE mood AS ENUM ('sad', 'happy'); ALTER TYPE mood ADD VALUE 'ok' BEFORE 'happy'"
         )
-        for seed in seeds(6):
+        for seed in seeds(seed_count):
             generator = QueryGenerator(seed)
             connection.execute(f"DROP TABLE IF EXISTS t, u; {generator.table('t')}; {generator.table('u')}")
             connection.execute(
                 f"SET timezone = {generator.rng.choice(('UTC', '5.5', '-8', repr('Europe/Berlin')))}"
             )
-            for _ in range(60):
+            if read is StagedRead:
+                connection.execute("ALTER TABLE t SPLIT AT VALUES (5); ALTER TABLE u SPLIT AT VALUES (7)")
+            for number in range(60):
+                if read is StagedRead:
+                    connection.execute(f"SET txndb.distribution = {'shuffle' if number % 4 else 'broadcast'}")
                 query, fails_alike = generator.query()
                 on_rows, on_columns = (answer(connection, setting, query) for setting in ("off", "on"))
                 assert on_rows not in ("42601", "42883", "XX000"), query

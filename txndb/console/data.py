@@ -13,6 +13,7 @@ from txndb.cluster.placement.load_splits import ADVICE
 from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tables
 from txndb.console.markup import Html, progress_bar, share_bar, state, table, tag
 from txndb.console.query import Query
+from txndb.console.stages import stages_drawing
 from txndb.console.units import size
 from txndb.encoding.keys import TABLES, decode_group_prefix, prefix_end, table_prefix
 from txndb.primitives.ids import RangeId
@@ -25,6 +26,8 @@ HOT_RANGES: Final = 5
 _KEY_CHARS: Final = 200
 _TABLES_NAMED: Final = 3
 _HEALTH: Final = (("no quorum", "bad"), ("under-replicated", "warning"), ("healthy", "good"))
+QUERIES_DRAWN: Final = 5
+"""The page of columnar copies draws this many of the distributed queries that have run the longest."""
 
 
 class _Range(NamedTuple):
@@ -230,7 +233,9 @@ class DataPages:
         heads = "table", ">node", "state", "progress", ">versions", ">pending", ">size", "why it was dropped"
         obstacle = columnar.obstacle()
         nothing = f"This node keeps none: {obstacle}." if obstacle else "No query has asked for one."
-        return table("Columnar copies", heads, [_copy_row(catalog, one) for one in shown], nothing), pages
+        copies = table("Columnar copies", heads, [_copy_row(catalog, one) for one in shown], nothing)
+        running = sorted(await columnar.progress(), key=lambda one: -one.running_us)
+        return list(map(stages_drawing, running[:QUERIES_DRAWN])), copies, pages
 
 
 def _core_share(processor_us: int) -> str:

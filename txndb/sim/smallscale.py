@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from txndb.cluster.columnar import copies, copy
+from txndb.cluster.columnar import copies, copy, stages, tasks
 from txndb.cluster.feed import rounds, walsender
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
@@ -71,6 +71,10 @@ PIECES: Final = (
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
     Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
     Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
+    Variant(stages, "REPLIES_BYTES", 0),
+    Variant(stages, "RESULT_REPLY_BYTES", 0),
+    Variant(tasks, "PAGE_BYTES", 100),
+    Variant(tasks, "LOAD_BYTES", 2_000),
     Variant(walsender, "FLUSH_BYTES", 100),
     Variant(rounds, "ROUND_S", 0.03),
     Variant(spilled, "MERGED_RUNS", 2),
@@ -78,6 +82,7 @@ PIECES: Final = (
 )
 """Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption. Write
 buffers are read in small pages, and their scratch files are merged often. Replication streams advance in short steps.
+The tasks of distributed queries keep their output, which is pulled in small pages.
 """
 ONE_IN: Final = 3
 """One in this many seeds runs with the lowered limits in `SMALL`."""

@@ -201,5 +201,5 @@ def test_duckdb_checkpoint_does_not_disturb_an_open_reader():
         database.connect().checkpoint()
         assert reader.execute("SELECT sum(k) FROM copies.t").fetchone() == (45,)
     with pytest.raises(ColumnarError, match="PermissionException"):
-        database.connect().query(("FROM read_text($name)", {"name": __file__}), {}, 1 << 20)
+        database.connect().query(("FROM read_text($name)", {"name": __file__}), 1 << 20)
     database.close()

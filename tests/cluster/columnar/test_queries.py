@@ -1,15 +1,21 @@
 """Routing of queries to columnar copies, and fallback when a copy cannot answer (rules V3 to V6)."""
 
-import asyncio
 import json
 
 import pytest
 
-from tests.support.cluster.columnar import ROWS, forced, on_columns, outcome, with_table
-from tests.support.cluster.placement_world import PlaceWorld
+from tests.support.cluster.columnar import (
+    GROUPS,
+    ROWS,
+    five_nodes,
+    forced,
+    on_columns,
+    outcome,
+    place,
+    with_table,
+)
 from txndb.cluster.columnar import dispatch
-from txndb.cluster.columnar.reads import LocalReads
-from txndb.errors import ColumnarError, ColumnarMemoryError, SqlError
+from txndb.errors import ColumnarMemoryError, SqlError
 from txndb.storage.duck import DuckConnection
 
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
@@ -80,10 +86,12 @@ def _create_query_tables(world):
 
 
 @pytest.mark.slow
-def test_fully_and_partly_columnar_queries_match_the_row_engine():
+@pytest.mark.parametrize("distribution", ["auto", "broadcast", "shuffle"])
+def test_fully_and_partly_columnar_queries_match_the_row_engine(distribution):
     world = with_table(started=1)
     _create_query_tables(world)
     connection = forced(world)
+    world.execute(connection, "ALTER TABLE t SPLIT AT VALUES (8)", f"SET txndb.distribution = {distribution}")
     for query in QUERIES:
         assert on_columns(world, connection, query), query
 
@@ -121,7 +129,8 @@ def test_row_security_applies_and_identifiers_and_literals_cannot_inject_sql_int
     assert [one for one in texts if "odd" in one or "ann" in one] == []
 
 
-def test_filters_are_not_evaluated_on_rows_hidden_by_row_security():
+@pytest.mark.parametrize("distribution", ["auto", "broadcast", "shuffle"])
+def test_filters_are_not_evaluated_on_rows_hidden_by_row_security(distribution):
     world = with_table(started=1)
     world.at(
         1,
@@ -132,7 +141,7 @@ def test_filters_are_not_evaluated_on_rows_hidden_by_row_security():
         "GRANT SELECT ON t, allowed TO ann",
     )
     connection = forced(world)
-    world.execute(connection, "SET ROLE ann")
+    world.execute(connection, "SET ROLE ann", f"SET txndb.distribution = {distribution}")
     assert outcome(world, connection, "SELECT count(*) FROM t WHERE 1 / (v - 7) > 0") == [1]
 
 
@@ -158,108 +167,19 @@ def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):
     assert len(world.execute(connection, TOTAL)) == 2
 
 
-def _place(world, *placement):
-    """Move each range of table t to the corresponding nodes in `placement`, and return the ranges' leaseholders."""
-    for one, nodes in zip(world.ranges(), placement, strict=True):
-        for node in world.running():
-            node.placement.replicate_queue.pinned[one.range_id] = nodes
-    world.until(
-        lambda: [row[4] for row in world.sql("SHOW RANGES FROM TABLE t")] == list(map(_array, placement))
-    )
-    world.wait(1.0)
-    return [row[3] for row in world.sql("SHOW RANGES FROM TABLE t")]
-
-
-def _array(nodes):
-    return "{" + ",".join(map(str, nodes)) + "}"
-
-
-def _five_nodes():
-    world = PlaceWorld(5, 3, rebalance=False, node_dead_after=300_000_000)
-    world.sql("ALTER TABLE t ADD w int", "UPDATE t SET w = k")
-    return world
-
-
-SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
-GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
-
-
 @pytest.mark.slow
 def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
-    world = _five_nodes()
-    _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
+    world = five_nodes()
+    place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
     connections = {node: forced(world, node) for node in (3, 5)}
     on_columns(world, connections[3], GROUPS)
-    leaseholders = _place(world, (1, 2, 3), (1, 2, 4), (1, 2, 4))
+    leaseholders = place(world, (1, 2, 3), (1, 2, 4), (1, 2, 4))
     world.sql("DELETE FROM t WHERE k % 10 = 0")
     on_columns(world, connections[5], GROUPS)
     assert outcome(world, connections[5], GROUPS) == [min((1, 2), key=leaseholders.count)]
-    _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
+    place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
     on_columns(world, connections[3], GROUPS)
     assert outcome(world, connections[3], GROUPS) == [3]
-
-
-@pytest.fixture
-def fragments(monkeypatch):
-    """Return a list that records each part of a distributed columnar query as a node computes it.
-
-    Each item holds the node's id, the key spans that it read, and the number of rows that it returned.
-    """
-    executed, run = [], LocalReads.run
-
-    async def noted(self, current, *rest):
-        result = await run(self, current, *rest)
-        executed.append((self._node.node, current.task.spans, result.num_rows))
-        return result
-
-    monkeypatch.setattr(LocalReads, "run", noted)
-    return executed
-
-
-@pytest.mark.slow
-def test_followers_compute_partial_aggregates(fragments):
-    world = _five_nodes()
-    leaseholders = _place(world, *SPREAD)
-    connection = forced(world, 2)
-    on_columns(world, connection, GROUPS)
-    del fragments[:]
-    world.execute(connection, GROUPS)
-    computed = sorted((span, node) for node, spans, _ in fragments for span in spans)
-    assert all(node != leaseholder for (_, node), leaseholder in zip(computed, leaseholders, strict=True))
-    assert {rows for _, _, rows in fragments} == {3}
-    world.sql("ALTER TABLE t ADD n numeric", "UPDATE t SET n = round(k / 7.0, k / 30)")
-    for query in (
-        "SELECT sum(n), max(n), avg(n), count(DISTINCT w % 7) FROM t",
-        "SELECT DISTINCT round(n) FROM t WHERE k > 90 OR k < 5 ORDER BY 1",
-        "SELECT a.k, b.n FROM t a JOIN t b ON a.k = 99 - b.k WHERE a.n > (SELECT avg(n) FROM t) ORDER BY 1",
-        "SELECT count(*), sum(n) FROM t WHERE w < 0",
-    ):
-        on_columns(world, connection, query)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", ["fails", "is slow"])
-def test_only_the_query_fragment_of_a_failed_or_slow_replica_is_recomputed(fault, fragments, monkeypatch):
-    world = _five_nodes()
-    _place(world, *SPREAD)
-    connection = forced(world, 2)
-    expected = on_columns(world, connection, GROUPS)
-    victim, run = fragments[-1][0], LocalReads.run
-
-    async def faulty(self, *rest):
-        if self._node.node == victim:
-            if fault == "fails":
-                raise ColumnarError("broken")
-            await asyncio.sleep(5.0)
-        return await run(self, *rest)
-
-    monkeypatch.setattr(LocalReads, "run", faulty)
-    del fragments[:]
-    began_us = world.loop.now_us
-    assert world.execute(connection, GROUPS) == expected
-    assert world.loop.now_us - began_us < 2_000_000
-    assert len([span for _, spans, _ in fragments for span in spans]) == len(SPREAD)
-    assert victim not in outcome(world, connection, GROUPS)
 
 
 @pytest.mark.slow

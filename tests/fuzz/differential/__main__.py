@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from contextlib import ExitStack, closing
 
+from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.servers import servers_by_seed
@@ -22,6 +23,8 @@ from tests.support.postgres.server import temporary_postgres
 def _kinds_of_trial(options: argparse.Namespace) -> tuple[type[Trial], ...]:
     if options.plans:
         return (PlanTrial,)
+    if options.exchanges:
+        return (ExchangeTrial,)
     if options.graphs:
         return (GraphTrial,)
     # The graphs rely on the order of the primary key, which buckets do not keep.
@@ -42,6 +45,7 @@ def main() -> int:
     only.add_argument(
         "--plans", action="store_true", help="generate joins and subqueries over indexed tables"
     )
+    only.add_argument("--exchanges", action="store_true", help="force the exchanges of distributed queries")
     only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")

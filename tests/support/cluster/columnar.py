@@ -1,6 +1,7 @@
 """Helpers that run a query and report whether it read the columnar copies of its tables."""
 
 from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
 
 ROWS = "SELECT k, v FROM t ORDER BY k"
 
@@ -43,3 +44,29 @@ def states(world, node=1):
     return world.at(
         node, "SELECT node_id, table_name, state FROM txndb_internal.columnar_copies ORDER BY 1, 2"
     )
+
+
+def place(world, *placement):
+    """Move each range of table t to the corresponding nodes in `placement`, and return the ranges' leaseholders."""
+    for one, nodes in zip(world.ranges(), placement, strict=True):
+        for node in world.running():
+            node.placement.replicate_queue.pinned[one.range_id] = nodes
+    world.until(
+        lambda: [row[4] for row in world.sql("SHOW RANGES FROM TABLE t")] == list(map(_array, placement))
+    )
+    world.wait(1.0)
+    return [row[3] for row in world.sql("SHOW RANGES FROM TABLE t")]
+
+
+def _array(nodes):
+    return "{" + ",".join(map(str, nodes)) + "}"
+
+
+def five_nodes():
+    world = PlaceWorld(5, 3, rebalance=False, node_dead_after=300_000_000)
+    world.sql("ALTER TABLE t ADD w int", "UPDATE t SET w = k")
+    return world
+
+
+SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
+GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"

@@ -77,7 +77,7 @@ class Exchanges:
 
     def shuffle(self, from_where: str, select: str, keys: Sequence[Key]) -> str:
         """End a stage, and return the name under which each task of a later stage reads its hash partitions."""
-        hashed = ", ".join(f"CAST({key.sql} AS {key.type})" for key in keys)
+        hashed = ", ".join(map(_hashed_sql, keys))
         # DuckDB's own hash tables use the lowest and the highest bits, which must still vary within a partition.
         partition = f"CAST((hash({hashed}) >> 24) % {self.task_count} AS UTINYINT)"
         text = f"SELECT {select}, {partition} AS {self._writer.name()} FROM {from_where}"
@@ -196,6 +196,11 @@ class Exchanges:
         all_left = self._input_name(self._inputs[left.source].stage, is_whole=True)
         source = f"({right.source} SEMI JOIN (SELECT {select} FROM {all_left}) ON {matches})"
         return left, self.shuffled(right._replace(source=source), [key for _, key in pairs])
+
+
+def _hashed_sql(key: Key) -> str:
+    """Cast a key, because DuckDB hashes equal numbers differently in different types (rule U4)."""
+    return f"CAST({key.sql} AS {key.type})"
 
 
 def _matching_keys(division: Division | None, pairs: list[tuple[Key, Key]]) -> list[Key]:
