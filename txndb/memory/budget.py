@@ -60,6 +60,7 @@ class MemoryKind(StrEnum):
     ADVISORY_LOCKS = "advisory locks"
     DEFINITIONS = "definitions"
     NETWORK = "network buffers"
+    BACKUP = "backup"
 
 
 class MemoryPlan(NamedTuple):

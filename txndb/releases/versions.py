@@ -168,6 +168,8 @@ class Since:
     """A new leader fetches a large lock table from its predecessor (rule L4)."""
     DISK_RESERVE: Final = 15
     """Replicas with full disks accept changes of the catalog, and leaders delete dropped data on request."""
+    BACKUP_GAPS: Final = 16
+    """A backup's checkpoint may list gaps before its position, so that several ranges can be read at once."""
     PROCESSOR_TIME: Final = 15
     """Members report the processor time of their ranges, and placement evens it out (rule N10)."""
     GROUPS: Final = 15

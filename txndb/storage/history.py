@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -30,6 +30,17 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
     since: int
     whole: bool
     first_at: int = TIMESTAMP_MAX
+
+
+class HistoryPage(NamedTuple):
+    """A page of versions as a gateway receives it, and where the next one begins."""
+
+    versions: bytes
+    """A msgpack-encoded list of `Version`, or nothing if the page has none."""
+    resume: bytes
+    """The next page's start key. After the last page, it is the end of the span."""
+    first_at: int
+    """The next page's `Period.first_at`."""
 
 
 def page(

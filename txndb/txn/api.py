@@ -23,7 +23,7 @@ from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US, NodeLimits
-from txndb.storage.history import Period
+from txndb.storage.history import HistoryPage, Period
 from txndb.storage.mvcc import ScanReducer
 
 KeyValue = tuple[bytes, bytes]
@@ -168,6 +168,9 @@ class Snapshot(ReadView, Protocol):
 
         Each page is a msgpack-encoded list of `Version`. Needs cluster version 3.
         """
+
+    async def history_page(self, start: bytes, end: bytes, period: Period) -> HistoryPage:
+        """Read the first page of `history` with one request. It may be empty although later pages are not."""
 
 
 class UnlockedView(Snapshot, Protocol):

@@ -7,7 +7,8 @@
     NAME/done           empty, written after the manifest, to tell a lost manifest from a backup that failed
 
 NAME begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256, and it lists the SHA-256 of
-each data file. A data file is a msgpack list of pages, compressed by zlib, and is never changed.
+each data file. A data file is a msgpack list of pages, compressed by zlib, and is never changed. Pages of
+different key spans may alternate, but the versions of one key are consecutive, even across files (rule J10).
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
 in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither feature has format 1.

@@ -2,20 +2,25 @@
 
 An index is backfilled at timestamps before its descriptor commits. So an index that the previous backup did not know is
 copied in full, not only its changes.
+
+The indexes are divided into parts (`parts`), of which several are read at once (`readers`). Their pages are written in
+the order in which they arrive, so a file may hold pages of several parts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from itertools import pairwise
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import closing
+from functools import partial
+from typing import Final
 
 import msgspec
 
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
 from txndb.sql.backup.archive import (
     CATALOG_INDEX,
     Archive,
@@ -25,6 +30,9 @@ from txndb.sql.backup.archive import (
     Manifest,
     decode_page,
 )
+from txndb.sql.backup.memory import READ_BYTES, BackupMemory
+from txndb.sql.backup.parts import Backlog, Gap, Position, Ranges, divide
+from txndb.sql.backup.readers import WINDOW_PARTS, Page, Readers
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
@@ -35,12 +43,10 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
-from txndb.storage.history import Period
+from txndb.storage.history import HistoryPage, Period
 from txndb.txn.api import KV
 
 CHECKPOINT_FILES: Final = 256
-Ranges = Callable[[bytes, bytes], Awaitable[Sequence[Sequence[Any]]]]
-"""Returns the id, start and end of each range in a span."""
 
 
 def is_described(target: BackupTarget, found: Descriptor) -> bool:
@@ -66,25 +72,16 @@ def copied_tables(target: BackupTarget, descriptors: Iterable[Descriptor]) -> se
     return copied
 
 
-class Position(msgspec.Struct, frozen=True):
-    """The point at which a backup's copy resumes: the newest version of `key` at or below the timestamp `first_at`, or
-    the next key if there is none.
-    """
-
-    index: IndexLocation = CATALOG_INDEX
-    key: bytes = b""
-    first_at: int = TIMESTAMP_MAX
-
-
-class BackupCheckpoint(msgspec.Struct, frozen=True):
+class BackupCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     """A backup job's saved progress: a group of the files written so far, and the position reached.
 
-    A job may have several checkpoints. Together they list all its files, and the last one's position is where it
-    resumes.
+    A job may have several checkpoints. Together they list all its files, and the last one says where it resumes.
     """
 
     files: list[DataFile]
     position: Position
+    gaps: list[Gap] = []
+    """What is left to copy before `position`. There are none before `Since.BACKUP_GAPS`."""
 
 
 class BackupCopy:
@@ -96,13 +93,16 @@ class BackupCopy:
         archive: Archive,
         backup: Manifest,
         writer: BackupWriter,
+        memory: BackupMemory,
         save: Callable[[BackupCheckpoint, int], Awaitable[None]],
     ) -> None:
         self._snapshot = kv.snapshot(Timestamp(backup.at))
-        self._file_bytes = kv.limits.backup_file_bytes
+        # An older node that adopts the job would skip the gaps, and copying one part at a time leaves none.
+        self._window_parts = WINDOW_PARTS if kv.version_in_use >= Since.BACKUP_GAPS else 1
         self._archive = archive
         self._backup = backup
         self._writer = writer
+        self._memory = memory
         self._save = save
         self._checkpoint_number = self._first_file = 0
 
@@ -111,29 +111,19 @@ class BackupCopy:
     ) -> None:
         """Copy the data that the saved checkpoints do not cover. `known` lists the indexes in the base backup."""
         backup = self._backup
-        progress = self._archive.progress
-        position = await self._resume(saved) if saved else Position()
+        last = await self._resume(saved) if saved else BackupCheckpoint([], Position())
+        self._memory.count_reads(READ_BYTES)
         indexes = await self._copy_catalog(is_copied_before=bool(saved))
+        self._memory.count_reads(-READ_BYTES)
         if not saved:
-            await self._checkpoint(position)
+            await self._checkpoint(last.position, last.gaps)
         backup.continued = [index for index in indexes if index in known]
         backup.whole = [index for index in indexes if index not in known]
-        parts = []
-        for index in indexes:
-            for start, end in index.spans:
-                cuts = [start, *(one[2] for one in (await ranges(start, end))[:-1]), end]
-                parts += [(index, *span) for span in pairwise(cuts)]
-        progress.parts_total = len(parts)
-        for index, start, end in parts:
-            if (index, start) > (position.index, position.key):
-                position = Position(index, start)
-            if index == position.index and position.key < end:
-                await self._copy_part(position, end, whole=index not in known)
-                position = Position(index, end)
-            progress.parts_done += 1
-        await self._checkpoint(position)
+        backlog = Backlog(await divide(indexes, ranges), last.position, last.gaps)
+        await self._copy_parts(backlog, known)
+        await self._checkpoint(backlog.position, backlog.gaps())
 
-    async def _resume(self, saved: list[BackupCheckpoint]) -> Position:
+    async def _resume(self, saved: list[BackupCheckpoint]) -> BackupCheckpoint:
         backup = self._backup
         backup.files = [file for checkpoint in saved for file in checkpoint.files]
         self._checkpoint_number = len(saved)
@@ -146,27 +136,48 @@ class BackupCopy:
                     SqlState.UNDEFINED_FILE,
                     f'backup file "{name}" was deleted before the backup was complete',
                 )
-        return saved[-1].position
+        return saved[-1]
 
-    async def _copy_part(self, first: Position, end: bytes, *, whole: bool) -> None:
-        since = self._backup.since
-        async for page in self._snapshot.history(first.key, end, Period(since, whole, first.first_at)):
-            self._writer.add(first.index, page)
-            if self._writer.pending_bytes >= self._file_bytes:
-                versions = decode_page(page)
-                if versions:
-                    key, at, _ = versions[-1]
-                    rest = (key, at - 1) if at > since else (key + b"\0", TIMESTAMP_MAX)
-                    await self._checkpoint(Position(first.index, *rest))
+    async def _copy_parts(self, backlog: Backlog, known: Collection[IndexLocation]) -> None:
+        progress = self._archive.progress
+        progress.parts_done = backlog.done_count
+        progress.parts_total = backlog.done_count + len(backlog.parts)
+        read = partial(self._read_page, known)
+        with closing(Readers(backlog, read, self._memory, self._window_parts)) as readers:
+            while backlog.parts:
+                self._add_page(await readers.next_page())
+                progress.parts_done = backlog.done_count
+                readers.begin_reads()  # They go on while the file is written.
+                if self._is_file_full():
+                    await self._checkpoint(backlog.position, backlog.gaps())
 
-    async def _checkpoint(self, position: Position) -> None:
-        """Finish the current data file, and save a checkpoint from which the copy can resume at `position`.
+    async def _read_page(self, known: Collection[IndexLocation], start: Position, end: bytes) -> HistoryPage:
+        period = Period(self._backup.since, start.index not in known, start.first_at)
+        return await self._snapshot.history_page(start.key, end, period)
+
+    def _add_page(self, page: Page) -> None:
+        if page.versions:
+            self._add(page.reached.index, page.versions)
+
+    def _add(self, index: IndexLocation, versions: bytes) -> None:
+        self._writer.add(index, versions)
+        self._memory.count_file(self._writer.pending_bytes)
+
+    def _is_file_full(self) -> bool:
+        return self._writer.pending_bytes >= self._memory.file_bytes_max
+
+    async def _end_file(self) -> None:
+        await self._writer.end_file()
+        self._memory.count_file(0)
+
+    async def _checkpoint(self, position: Position, gaps: list[Gap]) -> None:
+        """Finish the current data file, and save a checkpoint from which the copy can resume.
 
         The same checkpoint row is overwritten until it lists `CHECKPOINT_FILES` files, and then a new one is begun.
         """
-        await self._writer.end_file()
+        await self._end_file()
         files = self._backup.files[self._first_file :]
-        await self._save(BackupCheckpoint(files, position), self._checkpoint_number)
+        await self._save(BackupCheckpoint(files, position, gaps), self._checkpoint_number)
         if len(files) >= CHECKPOINT_FILES:
             self._checkpoint_number = self._checkpoint_number + 1
             self._first_file = len(self._backup.files)
@@ -194,8 +205,8 @@ class BackupCopy:
                     value = encode_descriptor(msgspec.structs.replace(found, verifier=""))
                 kept.append((key, at, value))
             if not is_copied_before:
-                self._writer.add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
-                if self._writer.pending_bytes >= self._file_bytes:
-                    await self._writer.end_file()
+                self._add(CATALOG_INDEX, msgspec.msgpack.encode(kept))
+                if self._is_file_full():
+                    await self._end_file()
         copied = copied_tables(target, tables)
         return sorted({index for table in tables if table.id in copied for index in table.locations})

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 import msgspec
@@ -16,9 +16,11 @@ import msgspec
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, SnapshotTooOldError, SqlError, TxndbError, best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import STARTED, Archive, BackupWriter, Manifest, name_prefix
 from txndb.sql.backup.backup import BackupCheckpoint, BackupCopy, copied_tables
+from txndb.sql.backup.memory import BackupMemory
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
     ProtectedTimestamps,
@@ -289,12 +291,11 @@ class _BackupRun:
         at = Timestamp(backup.at)
         protected = ProtectedTimestamp(at, self._plan.spared)
         writer = BackupWriter(self._archive, backup, claim.run if claim else 1, services.random_bytes)
-        copy = BackupCopy(services.kv, self._archive, backup, writer, self._save)
         if claim is None:
             await self._unless_disk_full(self._protected_timestamps.add(protected))
         try:
             saved = await claim.read_checkpoints(BackupCheckpoint) if claim else []
-            await self._copy(copy, saved)
+            await self._copy(writer, saved)
             await self._archive.chain(backup)  # its base may have been deleted meanwhile
             if claim is not None and not self._no_hold:  # the job's own protected timestamp ends with it
                 await self._unless_disk_full(self._protected_timestamps.add(protected))
@@ -311,9 +312,13 @@ class _BackupRun:
         await self._release(0, at if self._no_hold else at - 1, expired)
         return backup
 
-    async def _copy(self, copy: BackupCopy, saved: list[BackupCheckpoint]) -> None:
+    async def _copy(self, writer: BackupWriter, saved: list[BackupCheckpoint]) -> None:
+        services = self._session.services
+        memory = BackupMemory(self._session.holdings.reservation(MemoryKind.BACKUP))
+        copy = BackupCopy(services.kv, self._archive, self._plan.manifest, writer, memory, self._save)
         try:
-            await copy.run(set(self._plan.known), self._session.services.admin.ranges, saved)
+            with closing(memory):
+                await copy.run(set(self._plan.known), services.admin.ranges, saved)
         except SnapshotTooOldError as error:
             if not self._plan.manifest.base:
                 raise sql_error(error.code, error.message) from None

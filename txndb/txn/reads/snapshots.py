@@ -12,7 +12,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import at_once
 from txndb.releases.versions import Since
-from txndb.storage.history import Period
+from txndb.storage.history import HistoryPage, Period
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.overlay import scan_with_writes
@@ -176,20 +176,23 @@ class SnapshotReads:
         return [first_page, *first_page.more]
 
     async def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
+        while start < end:
+            versions, start, first_at = await self.history_page(start, end, period)
+            period = Period(period.since, period.whole, first_at)
+            if versions:
+                yield versions
+            await asyncio.sleep(0)
+
+    async def history_page(self, start: bytes, end: bytes, period: Period) -> HistoryPage:
         read_ts = self.fix()
         sender = self._sender
 
-        async def read_page(descriptor: RangeDescriptor, low: bytes, high: bytes) -> tuple[api.Rows, bytes]:
+        async def read_page(descriptor: RangeDescriptor, low: bytes, high: bytes) -> HistoryPage:
             request = api.SnapshotScan(read_ts, low, high, limit=0, reverse=False, program=b"", period=period)
             page = expect(await sender.send(low, request, sender.deadline_us()), api.Rows)
-            return page, page.resume or high
+            return HistoryPage(page.versions, page.resume or high, page.newest)
 
-        while start < end:
-            page, start = await send_to_first_range(sender, (start, end), read_page)
-            period = Period(period.since, period.whole, page.newest)
-            if page.versions:
-                yield page.versions
-            await asyncio.sleep(0)
+        return await send_to_first_range(sender, (start, end), read_page)
 
 
 async def _split_in_key_order(sender: Sender, keys: Sequence[bytes], deadline_us: int) -> Parts[bytes]:
