@@ -122,7 +122,7 @@ def functions():
         f"""These are the built-in functions and operators. They behave as [in PostgreSQL
         15]({POSTGRESQL}/functions.html), apart from the [listed differences](differences.md). Arguments in
         brackets are optional. Forms with a syntax of their own, such as CASE and EXTRACT, are in [SQL
-        support](sql.md).""",
+        support](sql.md). [`txndb_partitions`](statements.md#txndb_partitions) has its own section.""",
         *(builtins_section(*one) for one in core.items() if one[1]),
         builtins_section("System information", catalog_functions()),
         *(builtins_section(*one) for one in sorted(extensions.items())),

@@ -30,6 +30,7 @@ from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.primitives.ids import NodeId, Timestamp
+from txndb.ranges.descriptor import node_of
 from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.adoption import JobAdopter
@@ -47,11 +48,12 @@ from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.block import reading
-from txndb.sql.session.cluster import Purged, RangeShape
+from txndb.sql.session.cluster import Purged, RangePlace, RangeShape
 from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.snapshots.function import partitions_function
 from txndb.sql.startup import open_session
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
@@ -104,6 +106,7 @@ class SqlNode:
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
+        self.services.virtual.register_function(partitions_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
         for table in InternalTables(node, placement.store_pool, self.columnar, self.services).tables():
             self.services.virtual.register(table)
@@ -230,6 +233,17 @@ class SqlNode:
             start = description.descriptor.end
             await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         return sizes
+
+    async def range_place(self, key: bytes) -> RangePlace:
+        """The bounds, size and SQL addresses of the range that holds a key."""
+        sender = self._node.sender
+        description = await sender.describe(key, sender.deadline_us())
+        await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
+        descriptor = description.descriptor
+        advertised = {member.node: member.sql_address for member in self._node.all_members()}
+        nodes = (node_of(description.leaseholder), *descriptor.sure_nodes())
+        addresses = dict.fromkeys(filter(None, map(advertised.get, nodes)))
+        return RangePlace(descriptor.start, descriptor.end, description.bytes, tuple(addresses))
 
     async def takes_much_space(self, index: IndexLocation) -> bool:
         for start, end in index.spans:

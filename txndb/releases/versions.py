@@ -174,6 +174,8 @@ class Since:
     """Members report the processor time of their ranges, and placement evens it out (rule N10)."""
     GROUPS: Final = 15
     """Tablespaces are stored, and their tables share buckets (rule N1)."""
+    SNAPSHOT_PARTITIONS: Final = 16
+    """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
     REFERENCE_TABLES: Final = 15
     """A write to a reference table changes its descriptor, so that nodes can cache its rows (rule N9)."""
 

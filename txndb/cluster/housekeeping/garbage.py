@@ -42,8 +42,10 @@ from txndb.resources.limits import OUTCOME_TTLS_MAX
 from txndb.sql.backup.protected_timestamps import (
     ProtectedTimestamp,
     ProtectedTimestamps,
+    delete_expired_protections,
     read_protected_timestamps,
 )
+from txndb.sql.catalog.store import HOLDS
 from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
 from txndb.storage.engine import Reader
 
@@ -109,6 +111,7 @@ class GarbageCollector:
                 return
             self._protected_timestamps_read_us = self._node.clock.time.now_us()
             self._protected_timestamps = await self._read_protected_timestamps()
+            await self._delete_expired_protections()
             retired = await self._read_retired()
             for replica in list(self._node.store.leaders()):
                 for span in retired:
@@ -153,6 +156,18 @@ class GarbageCollector:
         except (TxndbError, TimeoutError) as error:
             log_if_internal(error)
             return None
+
+    async def _delete_expired_protections(self) -> None:
+        """Delete the timed protections that have expired, if this node leads the range that stores them."""
+        node = self._node
+        now = make_timestamp(self._protected_timestamps_read_us)
+        if any(0 < protected.until < now for protected in self._protected_timestamps or ()) and any(
+            replica.state is not None and replica.state.descriptor.contains(HOLDS)
+            for replica in node.store.leaders()
+        ):
+            with best_effort(TimeoutError):  # the next round tries again
+                async with asyncio.timeout(METADATA_TIMEOUT_S):
+                    await delete_expired_protections(node)
 
     async def _read_retired(self) -> list[RetiredSpan]:
         """Read the key spans that have been out of use for longer than the retention period, and may be ready to
@@ -205,8 +220,9 @@ class GarbageCollector:
         """Return the timestamp below which the range's old row versions may be removed.
 
         It is the retention limit, lowered to any protected timestamp that covers the range. The protection of a job or
-        a replication slot never expires. Any other, such as that for the next incremental backup, expires after
-        `backup_hold_us`. If the protected timestamps could not be read, every version that they might protect is kept.
+        a replication slot never expires, and a timed one has its own end. Any other, such as that for the next
+        incremental backup, expires after `backup_hold_us`. If the protected timestamps could not be read, every version
+        that they might protect is kept.
         """
         limits = self._node.limits
         now_us = min(now_us, self._protected_timestamps_read_us)
@@ -216,7 +232,9 @@ class GarbageCollector:
         if self._protected_timestamps is None:
             return min(ttl_threshold, compat.protection_expiry(self._node.version_in_use, backup_threshold))
         in_force = (
-            protected for protected in self._protected_timestamps if protected.is_in_force(backup_threshold)
+            protected
+            for protected in self._protected_timestamps
+            if protected.is_in_force(now_us, limits.backup_hold_us)
         )
         return min(
             [

@@ -1,5 +1,5 @@
-"""Protected timestamps, which keep garbage collection from removing the versions that the next incremental backup
-needs.
+"""Protected timestamps, which keep garbage collection from removing the versions that the next incremental backup,
+or another later reader, needs.
 
 Each is a row that leaders read before they collect garbage. If a leader misses one, or it has expired, the range
 refuses the incremental backup's read, so no data is silently lost.
@@ -8,20 +8,24 @@ refuses the incremental backup's read, so no data is silently lost.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
 
 from txndb.encoding.keys import decode_group_prefix, decode_table_prefix, prefix_end
-from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.catalog.store import HOLDS
-from txndb.txn.api import KV, Txn
+from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 _ADDRESS_BYTES: Final = 16
+_TIMED: Final = HOLDS + b"until"
+TIMED_PERIODS: Final = 64
+"""`backup_hold` is divided into this many periods. The timed protections of a table that begin in one share a row."""
 
 
-class ProtectedTimestamp(msgspec.Struct, frozen=True):
+class ProtectedTimestamp(msgspec.Struct, frozen=True, omit_defaults=True):
     """Protects the versions from `at` on against garbage collection, except in the tables `spared`."""
 
     at: Timestamp
@@ -30,9 +34,15 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
     """The id of the job that reads these versions, or 0. A job's protected timestamp never expires, and is removed when
     the job ends (rule J6).
     """
+    until: int = 0
+    """For a *timed* protection, the timestamp at which it expires (rule U7). Since cluster version 16."""
+    only: tuple[int, ...] = ()
+    """If this is not empty, all other tables are spared. Since cluster version 16."""
 
-    def is_in_force(self, expired_below: Timestamp) -> bool:
-        return bool(self.job_id) or self.at >= expired_below
+    def is_in_force(self, now_us: int, backup_hold_us: int) -> bool:
+        if self.until:
+            return physical_us(Timestamp(self.until)) >= now_us
+        return bool(self.job_id) or physical_us(self.at) >= now_us - backup_hold_us
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the span may contain protected versions. Its bounds do not name the tables in a group (N4)."""
@@ -40,7 +50,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
             return True
         first = decode_table_prefix(start)
         last = decode_table_prefix(end)
-        return first is None or last is None or first[0] != last[0] or first[0] not in self.spared
+        if first is None or last is None or first[0] != last[0]:
+            return True
+        return first[0] in self.only if self.only else first[0] not in self.spared
 
 
 _decode: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
@@ -58,9 +70,51 @@ async def read_protected_timestamps(kv: KV) -> list[ProtectedTimestamp]:
 
 
 async def read_protections_in_force(kv: KV) -> list[ProtectedTimestamp]:
-    """Read the protected timestamps of backup locations and jobs that have not expired."""
-    expired_below = make_timestamp(max(0, kv.clock.time.now_us() - kv.limits.backup_hold_us))
-    return [one for one in await read_protected_timestamps(kv) if one.is_in_force(expired_below)]
+    """Read the protected timestamps that have not expired."""
+    now_us = kv.clock.time.now_us()
+    protections = await read_protected_timestamps(kv)
+    return [protected for protected in protections if protected.is_in_force(now_us, kv.limits.backup_hold_us)]
+
+
+async def protect_until(kv: KV, tables: Mapping[int, Iterable[int]], at: Timestamp, until: Timestamp) -> None:
+    """Store timed protections. `tables` maps each table's id to the ids of the tables that store its rows.
+
+    Any reader may ask for one, so their number must not grow with the requests. A row therefore serves all requests
+    for its table in one period, with their earliest timestamp and their latest end.
+    """
+    period = physical_us(at) // max(1, kv.limits.backup_hold_us // TIMED_PERIODS)
+    table_ids = sorted(tables)
+    keys = [_TIMED + table_id.to_bytes(8, "big") + period.to_bytes(8, "big") for table_id in table_ids]
+
+    async def write(txn: Txn) -> None:
+        for table_id, key, value in zip(table_ids, keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
+            old = ProtectedTimestamp(at, ()) if value is None else _decode(value)
+            only = tuple(sorted({table_id, *tables[table_id], *old.only}))
+            merged = ProtectedTimestamp(min(at, old.at), (), until=max(until, old.until), only=only)
+            txn.put(key, msgspec.msgpack.encode(merged))
+        await txn.commit()
+
+    await run(kv, write)
+
+
+async def delete_expired_protections(kv: KV) -> None:
+    """Delete the timed protections that have expired."""
+    now_us = kv.clock.time.now_us()
+
+    def has_expired(value: bytes | None) -> bool:
+        return value is not None and 0 < _decode(value).until < make_timestamp(now_us)
+
+    pages = kv.snapshot().scan(_TIMED, prefix_end(_TIMED))
+    keys = [key async for page in pages for key, value in page if has_expired(value)]
+
+    async def delete(txn: Txn) -> None:
+        for key, value in zip(keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True):
+            if has_expired(value):  # It may have been extended meanwhile.
+                txn.delete(key)
+        await txn.commit()
+
+    if keys:
+        await run(kv, delete)
 
 
 class ProtectedTimestamps:
@@ -79,7 +133,7 @@ class ProtectedTimestamps:
 
     async def release(self, first: int, last: int, *, expired: int = 0) -> None:
         """Delete this location's protected timestamps from `first` to `last`. Also delete those of any location that
-        are older than `expired`, unless they belong to a job.
+        are older than `expired`, unless they belong to a job or are timed.
         """
 
         async def delete(txn: Txn) -> None:
@@ -87,7 +141,7 @@ class ProtectedTimestamps:
                 for key, value in page:
                     protected = _decode(value)
                     is_own = key.startswith(self._prefix) and first <= protected.at <= last
-                    if is_own or (protected.at < expired and not protected.job_id):
+                    if is_own or (protected.at < expired and not (protected.job_id or protected.until)):
                         txn.delete(key)
             await txn.commit()
 

@@ -27,7 +27,7 @@ from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, walk
-from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
+from txndb.sql.plan.logical import ApplyKind, FromItem, Logical, Scan
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
@@ -491,6 +491,8 @@ class Scope:
         self.tables: list[str] = []
         self.plans: dict[str, Logical] = {}
         """The plan of each table of FROM."""
+        self.scans: dict[str, Scan] = {}
+        """The scan of each stored table of FROM."""
         self.marks: dict[str, Col] = {}
         """For each table, a column that is NULL only when an outer join null-extends the table."""
         self.outer: dict[int, tuple[Col, int]] = {}
@@ -558,6 +560,7 @@ class Scope:
                 other = other.with_table_named(table, f"{schemas[1]}.{table}")
         self.tables += other.tables
         self.plans |= other.plans
+        self.scans |= other.scans
         self.marks |= other.marks
         self.schemas |= other.schemas
         self.columns += other.columns
@@ -569,6 +572,7 @@ class Scope:
         made.tables = [key if one == table else one for one in self.tables]
         made.columns = [replace(one, table=key) if one.table == table else one for one in self.columns]
         made.plans, made.marks = _rekeyed(self.plans, table, key), _rekeyed(self.marks, table, key)
+        made.scans = _rekeyed(self.scans, table, key)
         made.schemas = _rekeyed(self.schemas, table, key)
         return made
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Container, Iterator
 from itertools import count
 
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
+from txndb.sql.binder.scalar.row_keys import ROW_KEY
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, holds_index_expression
 from txndb.sql.explain.expressions import ColumnText, ExprPrinter, as_array, conjunction
 from txndb.sql.explain.nodes import Node, Properties
@@ -155,6 +156,9 @@ class ScanDescriber:
             self._key_condition(name, part) for name, part in parts if part.kind != KeyPartKind.SKIP
         ]
         conditions += self._range_conditions(key[len(parts) :], bounds)
+        conditions += [
+            f"({ROW_KEY} {limit.operator} {self._value(limit.value)})" for limit in bounds.key_limits
+        ]
         skipped = [name for name, part in parts if part.kind == KeyPartKind.SKIP]
         return {"Index Cond": conjunction(conditions), "Skip Scan Key": skipped}
 

@@ -119,7 +119,9 @@ EXTENSION_NAMES: Final = frozenset(
     name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )
 """The names of the functions that only an extension has."""
-NEWER_NAMES: Final = frozenset(function.name for function in uuids.AFTER_POSTGRESQL_15)
+NEWER_NAMES: Final = frozenset(
+    (*(function.name for function in uuids.AFTER_POSTGRESQL_15), "txndb_partitions")
+)
 """The names of functions that PostgreSQL 15 lacks. Many schemas define their own, which take precedence."""
 
 

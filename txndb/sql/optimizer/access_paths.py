@@ -19,6 +19,7 @@ from txndb.sql.optimizer.conditions import may_fail
 from txndb.sql.optimizer.context import ALL_ROWS, Order, PlanContext, Wanted
 from txndb.sql.optimizer.index_bounds import IndexMatch, match_index, provided_order
 from txndb.sql.optimizer.index_expressions import inverted_searches, is_implied, predicate_of, wants_constants
+from txndb.sql.optimizer.key_limits import find_key_limits
 from txndb.sql.optimizer.nearest import vector_index
 from txndb.sql.optimizer.properties import by_position, constant_columns, ids_of
 from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, RestrictionKind
@@ -37,6 +38,8 @@ from txndb.sql.plan.physical import (
 SKIPPED_VALUES_MAX: Final = 1000.0
 UNION_BRANCHES_MAX: Final = 64
 VECTOR_INDEX_SHARE_MIN: Final = 0.03
+KEY_LIMITS_SHARE_MAX: Final = 0.1
+"""Conditions on `txndb_key` are assumed to select one range, and at most this share of the table."""
 
 KeySource = tuple[float, IndexRange | IndexCombination]
 """An index scan, or a union or intersection of them, that yields primary keys, as (cost, scan)."""
@@ -66,6 +69,7 @@ class AccessPaths:
         self._finder = RestrictionFinder(ids_of(scan), scan.expressions)
         self._filters = conjuncts(*scan.filters)
         self._restrictions = self._finder.all(self._filters)
+        self._key_limits = find_key_limits(scan, self._filters)
         self._columns = by_position(scan)
         self._fixed = frozenset(constant_columns(self._filters)).union(
             restriction.column.id
@@ -109,6 +113,8 @@ class AccessPaths:
     def _may_read_whole(self, match: IndexMatch, wanted: Wanted) -> bool:
         """Whether reading all of an index can be the best path, so that its cost is worth estimating."""
         index = match.index
+        if self._key_limits:
+            return index is self._scan.table.primary
         return (
             match is self._matches[0]
             or index.where >= 0
@@ -273,11 +279,18 @@ class AccessPaths:
         covering = is_primary or self._covers(index, filters)
         ordering, reverse = self._order(match, wanted.order)
         entries, cost = self._estimate_entries(match)
+        bounds = match.bounds
+        if self._key_limits and is_primary and not (match.is_point or match.skips):
+            bounds = replace(bounds, key_limits=tuple(self._key_limits.values()))
+            filters = tuple(condition for condition in filters if id(condition) not in self._key_limits)
+            share = min(KEY_LIMITS_SHARE_MAX, 1 / max(1, self._statistics.ranges))
+            entries *= share
+            cost *= share
         cost += entries * (costs.of_exprs(filters) + (0.0 if covering else costs.FETCH))
         cost += entries * (costs.LOCKED_ENTRY if covering and self._scan.lock else 0.0)
         cost += entries * (costs.MERGED_ENTRY if ordering and self._may_merge_buckets(match) else 0.0)
         startup_cost = costs.REQUEST * (1 if covering else 2)
-        if is_primary and not match.used and not (ordering and penalty("seqscan")):
+        if is_primary and not (match.used or bounds.key_limits) and not (ordering and penalty("seqscan")):
             startup_cost += penalty("seqscan")
         else:
             startup_cost += penalty("indexscan") + (
@@ -293,7 +306,7 @@ class AccessPaths:
             rows,
             startup_cost,
             cost,
-            bounds=match.bounds,
+            bounds=bounds,
             point=match.is_point,
             covering=covering,
             ordering=ordering,

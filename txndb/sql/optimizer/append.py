@@ -12,6 +12,7 @@ from txndb.sql.binder.query.inheritance import stored_row
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import AccessPaths
 from txndb.sql.optimizer.context import PlanContext, Wanted, above
+from txndb.sql.optimizer.key_limits import with_child_key
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.plan.expr import Const, Expr, columns_of
@@ -95,15 +96,16 @@ def _layout(scan: Scan) -> dict[int, int]:
 def _plan_child(context: PlanContext, scan: Scan, child: Scan, wanted: Wanted) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
+    filters = [with_child_key(condition, scan, child) for condition in scan.filters]
     late_filters = tuple(
         condition
-        for condition in scan.filters
+        for condition in filters
         if not columns_of(condition) or columns_of(condition).keys() & {oid.id, stored.id}
     )
     needed = set(layout if scan.needed is None else scan.needed).union(*map(columns_of, late_filters))
     child = replace(
         child,
-        filters=tuple(condition for condition in scan.filters if condition not in late_filters),
+        filters=tuple(condition for condition in filters if condition not in late_filters),
         needed=None if stored.id in needed else frozenset(needed - {oid.id}),
         lock=scan.lock,
         wait_policy=scan.wait_policy,

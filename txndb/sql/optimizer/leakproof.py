@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.sql.binder.scalar.row_keys import is_row_key
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -43,6 +44,8 @@ def is_harmless(expr: Expr) -> bool:
             return True
         case MakeArray():
             return all(item.type.kind != ValueKind.ARRAY for item in expr.items)
+        case Call() if is_row_key(expr):
+            return True
         case Call(cast=True):
             return expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
     return _is_safe_comparison(expr)

@@ -111,6 +111,9 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         ),
         low=tuple(map(correlation.over_input, scan.bounds.low)),
         high=tuple(map(correlation.over_input, scan.bounds.high)),
+        key_limits=tuple(
+            replace(limit, value=correlation.over_input(limit.value)) for limit in scan.bounds.key_limits
+        ),
     )
     inner = replace(scan, bounds=bounds, rows=subplan.rows, cost=subplan.cost)
     join = lookup_join(JoinKind.INNER if node.kind == ApplyKind.LATERAL else JoinKind.LEFT, below, inner, ())

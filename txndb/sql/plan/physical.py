@@ -101,6 +101,13 @@ class KeyPart(msgspec.Struct, frozen=True):
     values: tuple[Expr, ...] = ()
 
 
+class KeyLimit(msgspec.Struct, frozen=True):
+    """A comparison, such as `>=`, that the whole stored key of an entry must meet with a bytea value."""
+
+    operator: str
+    value: Expr
+
+
 class Bounds(msgspec.Struct, frozen=True):
     """The part of an index to read, as for `a IN (1, 2) AND b BETWEEN 5 AND 9`.
 
@@ -117,9 +124,15 @@ class Bounds(msgspec.Struct, frozen=True):
     low_inclusive: bool = True
     high: tuple[Expr, ...] = ()
     high_inclusive: bool = True
+    key_limits: tuple[KeyLimit, ...] = ()
+    """Further limits on the spans that are read, from conditions on `txndb_key`. Point reads have none."""
 
     def exprs(self) -> tuple[Expr, ...]:
         """Return all expressions of the bounds."""
+        return (*self.column_values(), *(limit.value for limit in self.key_limits))
+
+    def column_values(self) -> tuple[Expr, ...]:
+        """Return the expressions that the index's columns are compared with."""
         return (*(value for part in self.prefix for value in part.values), *self.low, *self.high)
 
 

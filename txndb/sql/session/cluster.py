@@ -22,6 +22,15 @@ class RangeShape(NamedTuple):
     missing: int = 0
 
 
+class RangePlace(NamedTuple):
+    """A range's key span, its approximate size, and the SQL addresses of its replicas, the leaseholder's first."""
+
+    start: bytes
+    end: bytes
+    size_bytes: int
+    sql_addresses: Sequence[str]
+
+
 class Purged(NamedTuple):
     """The numbers of ranges in which a purge deleted dropped data, and in which it left protected data."""
 

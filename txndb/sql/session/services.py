@@ -30,7 +30,7 @@ from txndb.sql.parse.normalize import Normalized
 from txndb.sql.replication.feed import ChangeFeed
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
-from txndb.sql.session.cluster import ClusterControl, Purged, RangeShape
+from txndb.sql.session.cluster import ClusterControl, Purged, RangePlace, RangeShape
 from txndb.sql.session.disk_reserve import DiskReserve
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications, notification_functions
 from txndb.sql.session.registry import Sessions, session_functions
@@ -74,6 +74,9 @@ class Admin(Protocol):
 
     async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
         """The bounds and approximate sizes of the ranges that overlap [start, end), in key order."""
+
+    async def range_place(self, key: bytes) -> RangePlace:
+        """The bounds, size and SQL addresses of the range that holds a key."""
 
     async def on_emptied(self, index: IndexLocation) -> None:
         """Note that all entries of a dropped index have been deleted."""

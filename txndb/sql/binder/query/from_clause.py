@@ -207,6 +207,7 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
     _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias)
     scope.read_from(required)
     st.required_privileges.of_scans[scan.columns[0].id] = required
+    scope.scans[alias] = scan
     scope.marks[alias] = key_of(relation, scan.columns)[0]
     scope.columns += system_columns(st.catalog, relation, scan.columns, alias, required)
     return scan if relation.populated else _unpopulated(scan)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -21,6 +20,7 @@ from txndb.encoding.rows import pack_row, written
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.query.inheritance import TABLEOID, is_append_rel, key_of
+from txndb.sql.binder.scalar.row_keys import WHOLE_TABLE
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, storage_tables_of, table_of, visible_columns
@@ -29,12 +29,6 @@ from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, OID, TID, XID
 from txndb.sql.types.tid import Key, KeySpace
-
-_WHOLE_TABLE: Final = -1
-"""The column position used in privilege checks of system columns.
-
-No column-level grant covers it, so reading a system column needs SELECT on the whole table.
-"""
 
 
 class Ctid(msgspec.Struct, frozen=True):
@@ -113,7 +107,7 @@ def system_columns(
         "xmin": of_row(xmin),
         "xmax": of_row(Const(XID, 0)),
     }
-    source = None if required is None else (required, _WHOLE_TABLE)
+    source = None if required is None else (required, WHOLE_TABLE)
     return [ScopeColumn(TABLEOID, alias, table_oid, starred=False, listed=False)] + [
         ScopeColumn(name, alias, value, starred=False, listed=False, source=source)
         for name, value in values.items()

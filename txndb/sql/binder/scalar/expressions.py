@@ -38,6 +38,7 @@ from txndb.sql.binder.scalar.functions import by_position
 from txndb.sql.binder.scalar.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.binder.scalar.inline_subqueries import inlined
 from txndb.sql.binder.scalar.overloads import visible_functions
+from txndb.sql.binder.scalar.row_keys import bind_row_key
 from txndb.sql.binder.scalar.row_subqueries import RowQuery, equality_key
 from txndb.sql.binder.scalar.srf import call_of
 from txndb.sql.binder.scalar.subqueries import guard_subqueries, outer_aggregate, with_applies
@@ -221,6 +222,8 @@ class ExprBinder:
         try:
             return self._named_value(node)
         except SqlError as error:
+            if error.code == SqlState.UNDEFINED_COLUMN and (key := bind_row_key(self.st, self.scope, node)):
+                return key
             return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1], node.pos)
 
     def _computed_field(self, error: SqlError, row: ast.Expr, name: str, position: int) -> Expr:

@@ -115,10 +115,13 @@ def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
             replace(column, acl=lists.get(column.position, ())) for column in was.columns
         )
     if isinstance(was, TableDesc):
-        fields["policies"] = tuple(
-            _policy(policy, was, now, today) for policy in getattr(now, "policies", ())
-        )
+        fields["policies"] = historical_policies(was, now, today) if isinstance(now, TableDesc) else ()
     return replace(was, **fields)
+
+
+def historical_policies(was: TableDesc, now: TableDesc, today: Catalog) -> tuple[PolicyDesc, ...]:
+    """Return a table's current policies as they apply to a historical read of its earlier definition."""
+    return tuple(_policy(policy, was, now, today) for policy in now.policies)
 
 
 def _policy(policy: PolicyDesc, was: TableDesc, now: TableDesc, today: Catalog) -> PolicyDesc:

@@ -17,7 +17,16 @@ from itertools import islice, product
 from math import prod
 from typing import Final
 
-from txndb.encoding.keys import Encoder, bucket_of, decode_element, group_bucket, key_encoder, prefix_end
+from txndb.encoding.keys import (
+    KEY_MAX,
+    KEY_MIN,
+    Encoder,
+    bucket_of,
+    decode_element,
+    group_bucket,
+    key_encoder,
+    prefix_end,
+)
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, Bindings, ExecContext
@@ -61,7 +70,12 @@ class BoundsCode:
         self.bounds = bounds = scan.bounds
         self.target: ScanTarget = scan.table.id, SEQUENTIAL if scan.is_sequential else index.id
         """What the statistics count this scan as."""
-        self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(gen, bounds.exprs())
+        self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(
+            gen, bounds.column_values()
+        )
+        self._limits = (
+            row_tuple(gen, [limit.value for limit in bounds.key_limits]) if bounds.key_limits else None
+        )
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)
         self.fan_out = scan.table.buckets_searched(scan.index, self._count)
@@ -94,11 +108,13 @@ class BoundsCode:
             return []
         if self.is_single:
             leading = values[: self._count]
-            return [] if None in leading else self._spans([self.encode(leading)], suffixes)
-        choices = self._choices(values)
-        if prod(map(len, choices)) * self.fan_out > LISTED_MAX:
-            return None
-        return self._spans(list(self._prefixes(choices, False)), suffixes)
+            spans = [] if None in leading else self._spans([self.encode(leading)], suffixes)
+        else:
+            choices = self._choices(values)
+            if prod(map(len, choices)) * self.fan_out > LISTED_MAX:
+                return None
+            spans = self._spans(list(self._prefixes(choices, False)), suffixes)
+        return spans if self._limits is None else self._within_limits(spans, row, x)
 
     async def spans(
         self, row: Row, x: ExecContext, reverse: bool = False, at_once: int = LISTED_MAX
@@ -117,9 +133,25 @@ class BoundsCode:
         async for first in self._first_elements(x, choices[0] if choices else [], reverse):
             prefixes = self._prefixes([first, *choices[1:]] if choices else [], reverse)
             while some := list(islice(prefixes, self.fan_out * max(1, at_once // self.fan_out))):
-                if spans := self._spans(some, suffixes, reverse):
+                if spans := self._within_limits(self._spans(some, suffixes, reverse), row, x):
                     yield spans
                 await x.yield_to_loop(len(some))
+
+    def _within_limits(self, spans: list[Span], row: Row, x: Bindings) -> list[Span]:
+        """Return the parts of the spans that the conditions on `txndb_key` allow."""
+        if self._limits is None:
+            return spans
+        lowest = KEY_MIN
+        beyond = KEY_MAX
+        for limit, key in zip(self.bounds.key_limits, self._limits(row, x.params, x.env), strict=True):
+            if key is None:
+                return []
+            if limit.operator in ("=", ">=", ">"):
+                lowest = max(lowest, key + b"\0" if limit.operator == ">" else key)
+            if limit.operator in ("=", "<=", "<"):
+                beyond = min(beyond, key if limit.operator == "<" else key + b"\0")
+        parts = [(max(start, lowest), min(end, beyond)) for start, end in spans]
+        return [(start, end) for start, end in parts if start < end]
 
     async def _first_elements(
         self, x: ExecContext, given: list[bytes], reverse: bool
