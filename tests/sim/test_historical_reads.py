@@ -40,6 +40,17 @@ def test_repeated_historical_read_is_unaffected_by_concurrent_updates() -> None:
     assert problems == []
 
 
+def test_partitions_of_a_table_are_compared_with_a_read_of_the_whole_table() -> None:
+    world, trace, problems = LeaseWorld(), Trace(), list[str]()
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
+    seed = next(seed for seed in range(100) if Random(seed).randrange(1, 2_000_000) % 3 == 0)
+    world.run(_reader(world, trace, problems).act(Random(seed)))
+    assert trace.counts["old_read_partitions"] == 2
+    assert trace.counts["old_read"] >= 2
+    assert problems == []
+
+
 def test_changed_result_of_a_historical_read_is_reported() -> None:
     world, trace, problems = LeaseWorld(), Trace(), list[str]()
     reader = _reader(world, trace, problems)

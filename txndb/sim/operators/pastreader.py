@@ -3,12 +3,14 @@
 A table is read AS OF a timestamp, and later again through any gateway. The results must be equal, or the later read
 must fail because the versions were collected (rule S1). The simulated database retains versions for only seconds, so
 garbage collection, splits, leader changes and schema changes all happen in between.
+
+Some timestamps come from `txndb_partitions`. The later reads then take the table partition by partition (rule U7).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -23,6 +25,8 @@ _TABLES: Final = (
 )
 _AGE_MAX_US: Final = 2_000_000
 _REPEATS: Final = 6
+_PARTITIONED_EVERY: Final = 3
+"""One table in this many is read in partitions."""
 
 
 class PastReader:
@@ -44,6 +48,7 @@ class PastReader:
         age_us = rng.randrange(1, _AGE_MAX_US)
         at_us = EPOCH_US + loop.now_us - age_us
         table = ""
+        conditions: list[str] = []
         first = None
         for turn in range(_REPEATS):
             self._acts += 1
@@ -54,8 +59,9 @@ class PastReader:
                     if not tables:
                         return
                     table = tables[rng.randrange(len(tables))][0]
-                found = await client.single(f"SELECT * FROM {table} AS OF SYSTEM TIME {at_us}")
-                rows = sorted(found.rows, key=repr)
+                    if age_us % _PARTITIONED_EVERY == 0:
+                        at_us, conditions = await self._partitions(client, table)
+                rows = await _read(client, table, at_us, () if first is None else conditions)
                 self._compare(table, at_us, turn, first, rows)
                 first = rows
             except TxndbError as error:
@@ -67,6 +73,12 @@ class PastReader:
             finally:
                 client.close()
             await asyncio.sleep(rng.random() * 1.5)
+
+    async def _partitions(self, client: Client, table: str) -> tuple[int, list[str]]:
+        """Return a new timestamp, and the conditions of the table's partitions."""
+        rows = (await client.single(f"SELECT as_of, condition FROM txndb_partitions('{table}')")).rows
+        self._trace.counts["old_read_partitions"] += len(rows)
+        return rows[0][0], [condition for _, condition in rows]
 
     def _compare(
         self,
@@ -80,3 +92,11 @@ class PastReader:
         if before is not None and before != rows:
             differ = [row for row in (*before, *rows) if (row in before) != (row in rows)]
             self._problem(f"{table} as of {at_us} has changed at read {turn + 1}: {differ[:4]}")
+
+
+async def _read(client: Client, table: str, at_us: int, conditions: Sequence[str]) -> list[tuple[Any, ...]]:
+    """Return the sorted rows of a table, which is read with each condition in turn, or at once if there are none."""
+    rows = []
+    for clause in [f" WHERE {condition}" for condition in conditions] or [""]:
+        rows += (await client.single(f"SELECT * FROM {table} AS OF SYSTEM TIME {at_us}{clause}")).rows
+    return sorted(rows, key=repr)
