@@ -229,9 +229,7 @@ def test_the_driver_connects_to_the_leaseholder_and_reads_the_view_once(cluster,
     assert asyncio.run(node_of_async_connection()) == [(2,)]
     assert len(reads) == 1
     (table,) = routing._tables.values()
-    table.leaseholders[group_bucket(7, 4)] = Leaseholder(
-        1, routing._host_and_port(cluster.nodes[0].info.sql.encode())
-    )
+    table.leaseholders[group_bucket(7, 4)] = Leaseholder(1, routing.host_and_port(cluster.nodes[0].info.sql))
     assert [value_of(txndb.connect(url, route=("shop", key))) for key in (7, 8)] == [1, 2]
     table.stale_s = 0
     assert value_of(txndb.connect(url, route=("shop", 7))) == 2

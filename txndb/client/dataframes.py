@@ -48,7 +48,8 @@ _PANDAS: Final = {
 }
 
 
-def _library(name: str, extra: str) -> Any:
+def import_extra(name: str, extra: str) -> Any:
+    """Import an optional library, or raise an error that names the extra which installs it."""
     try:
         return importlib.import_module(name)
     except ImportError as error:
@@ -65,7 +66,7 @@ def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders
     """Return the rows from `take()` as a `pandas.DataFrame`. If pandas is not installed, raise before
     taking any rows.
     """
-    pandas = _library("pandas", "pandas")
+    pandas = import_extra("pandas", "pandas")
     rows = take()
     series = {}
     for at, oid in enumerate(column.type_oid for column in columns):
@@ -78,7 +79,7 @@ def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders
 
 def arrow_table(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
     """Return the rows from `take()` as a `pyarrow.Table`. If pyarrow is not installed, raise before taking any rows."""
-    arrow = _library("pyarrow", "arrow")
+    arrow = import_extra("pyarrow", "arrow")
     rows = take()
     arrays = []
     for at, column in enumerate(columns):
@@ -133,13 +134,24 @@ def _arrow_type(arrow: Any, oid: int) -> Any:
     return arrow.type_for_alias(_ARROW.get(oid, "string"))
 
 
+def _is_arrow_typmod(typmod: int) -> bool:
+    precision, scale = precision_and_scale(typmod)
+    return typmod >= 0 and 0 <= scale <= precision <= _DIGITS_256
+
+
+def has_fitted_decimals(column: Column, loaders: Loaders) -> bool:
+    """Whether a column is NUMERIC, or an array of it, with an Arrow type that depends on the values in the result."""
+    oid = loaders.element_of(column.type_oid) or column.type_oid
+    return oid == _NUMERIC and not _is_arrow_typmod(column.typmod)
+
+
 def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
     """Return a decimal type with the declared precision and scale if Arrow supports them, or one that fits the
     values."""
     if not all(number.is_finite() for number in numbers):
         raise ValueError("Arrow decimals cannot represent NaN or infinity")
     precision, scale = precision_and_scale(typmod)
-    if typmod < 0 or not 0 <= scale <= precision <= _DIGITS_256:
+    if not _is_arrow_typmod(typmod):
         scale = max((-number.as_tuple().exponent for number in numbers), default=0)
         whole = max((max(number.adjusted() + 1, 0) for number in numbers), default=0)
         precision = max(_DIGITS_128, whole + scale)
@@ -151,8 +163,8 @@ def converted_table(columns: tuple[Column, ...], internal: Any) -> Any:
 
     This avoids creating a Python object for each value. Return None if a type or value needs the row-by-row conversion.
     """
-    arrow = _library("pyarrow", "arrow")
-    compute = _library("pyarrow.compute", "arrow")
+    arrow = import_extra("pyarrow", "arrow")
+    compute = import_extra("pyarrow.compute", "arrow")
     try:
         arrays = [_converted(arrow, compute, *pair) for pair in zip(columns, internal.columns, strict=True)]
     except (ValueError, arrow.ArrowException):

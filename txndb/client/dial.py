@@ -87,9 +87,10 @@ class Dialer(Protocol):
 class TcpDialer:
     """A `Dialer` that connects to the hosts of a URL, and moves on to the next host when one fails."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, *, skipped: int = 0) -> None:
+        """`skipped` is the number of hosts at the start of the URL that are tried last."""
         self._target = target
-        self._first = random.randrange(len(target.hosts)) if target.shuffled else 0
+        self._first = random.randrange(len(target.hosts)) if target.shuffled else skipped
         self._opened = False
 
     @property

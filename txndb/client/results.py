@@ -59,6 +59,11 @@ class Results(Generic[C]):
         return tuple(_describe(column) for column in self._columns)
 
     @property
+    def result_columns(self) -> tuple[Column, ...]:
+        """The columns of the result set as the server has described them, with their type modifiers."""
+        return self._columns or ()
+
+    @property
     def rowcount(self) -> int:
         """The row count of the last statement, or -1 if it has none."""
         return self._rowcount

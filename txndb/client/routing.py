@@ -83,7 +83,10 @@ class RoutingDialer:
         settings = settings | {NODE_SETTING: str(node)}
         if address is not None and time.monotonic() < table.avoided_until_s.get(address, float("-inf")):
             address = None
-        if address is not None and (wire := await self._open_at(address, table, settings, waiter)):
+        if address and (
+            opened := await open_advertised(self._target, address, table.cluster_id, settings, waiter)
+        ):
+            self._current, wire = opened
             return wire
         # The setting is kept, because the given address may lead to the supervisor of the wanted node.
         wire = await self._given.open(settings, waiter)
@@ -91,25 +94,6 @@ class RoutingDialer:
         if address is not None:  # The login is valid, so the address was at fault.
             table.avoided_until_s[address] = time.monotonic() + AVOID_S
             table.stale_s = float("-inf")
-        return wire
-
-    async def _open_at(
-        self, address: tuple[str, int], table: RoutingTable, settings: dict[str, str], waiter: Waiter
-    ) -> Wire | None:
-        target = self._target
-        if _is_local(address[0]) and not any(_is_local(host) for host, _ in target.hosts):
-            return None
-        name = dict(zip(target.hosts, target.names, strict=False)).get(address, "")
-        timeout_s = min(target.connect_timeout_s or CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S)
-        dialer = TcpDialer(replace(target, hosts=(address,), names=(name,), connect_timeout_s=timeout_s))
-        try:
-            wire = await dialer.open(settings, waiter)
-        except Error:
-            return None
-        if wire.parameters.get(CLUSTER_ID_PARAMETER) != table.cluster_id:
-            wire.close()
-            return None
-        self._current = dialer
         return wire
 
     async def _fresh_table(self, settings: dict[str, str], waiter: Waiter) -> RoutingTable:
@@ -138,6 +122,25 @@ class RoutingDialer:
         """Do nothing, because this dialer holds no resources."""
 
 
+async def open_advertised(
+    target: Target, address: tuple[str, int], cluster_id: str, settings: dict[str, str], waiter: Waiter
+) -> tuple[TcpDialer, Wire] | None:
+    """Log in at an address that a node advertises. Return None if that fails, or does not lead to the cluster."""
+    if _is_local(address[0]) and not any(_is_local(host) for host, _ in target.hosts):
+        return None
+    name = dict(zip(target.hosts, target.names, strict=False)).get(address, "")
+    timeout_s = min(target.connect_timeout_s or CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S)
+    dialer = TcpDialer(replace(target, hosts=(address,), names=(name,), connect_timeout_s=timeout_s))
+    try:
+        wire = await dialer.open(settings, waiter)
+    except Error:
+        return None
+    if wire.parameters.get(CLUSTER_ID_PARAMETER) != cluster_id:
+        wire.close()
+        return None
+    return dialer, wire
+
+
 async def _read_leaseholders(wire: Wire, tablespace: str) -> list[Leaseholder]:
     """Return the leaseholder of each bucket. Raise 42704 if there is no such group."""
     request = frontend.parse("", _LEASEHOLDERS) + frontend.bind("", "", [tablespace.encode()], ())
@@ -147,11 +150,14 @@ async def _read_leaseholders(wire: Wire, tablespace: str) -> list[Leaseholder]:
             f'cannot route by tablespace "{tablespace}": there is no such group',
             sqlstate=SqlState.UNDEFINED_OBJECT,
         )
-    return [Leaseholder(int(node or 0), _host_and_port(address)) for node, address in result.rows]
+    return [
+        Leaseholder(int(node or 0), host_and_port((address or b"").decode())) for node, address in result.rows
+    ]
 
 
-def _host_and_port(address: bytes | None) -> tuple[str, int] | None:
-    host, _, port = (address or b"").decode().rpartition(":")
+def host_and_port(address: str) -> tuple[str, int] | None:
+    """Split an address that a node advertises, or return None if it is not one."""
+    host, _, port = address.rpartition(":")
     return (host.strip("[]"), int(port)) if port.isdecimal() else None
 
 
