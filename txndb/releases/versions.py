@@ -168,16 +168,16 @@ class Since:
     """A new leader fetches a large lock table from its predecessor (rule L4)."""
     DISK_RESERVE: Final = 15
     """Replicas with full disks accept changes of the catalog, and leaders delete dropped data on request."""
-    BACKUP_GAPS: Final = 16
-    """A backup's checkpoint may list gaps before its position, so that several ranges can be read at once."""
     PROCESSOR_TIME: Final = 15
     """Members report the processor time of their ranges, and placement evens it out (rule N10)."""
     GROUPS: Final = 15
     """Tablespaces are stored, and their tables share buckets (rule N1)."""
-    SNAPSHOT_PARTITIONS: Final = 16
-    """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
     REFERENCE_TABLES: Final = 15
     """A write to a reference table changes its descriptor, so that nodes can cache its rows (rule N9)."""
 
     QUERY_STAGES: Final = 16
     """Nodes run the stages of distributed queries, and pull their partitions from each other (rules U1 to U6)."""
+    BACKUP_GAPS: Final = 16
+    """A backup's checkpoint may list gaps before its position, so that several ranges can be read at once."""
+    SNAPSHOT_PARTITIONS: Final = 16
+    """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""

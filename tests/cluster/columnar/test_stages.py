@@ -141,8 +141,8 @@ def _with_split_tables():
         ("shuffle", "SELECT count(DISTINCT v) FROM t", [("shuffle", "t", 60), ("gather", "stage 1", 3)]),
         (
             "shuffle",
-            "SELECT count(*) FROM t WHERE k = 7 AND v > (SELECT n FROM g2 WHERE g2.k = t.v AND n + 0 = 2)",
-            [("shuffle", "t", 1), ("shuffle", "g2, stage 1", 1), ("gather", "stage 1, stage 2", 3)],
+            "SELECT count(*) FROM t WHERE k = 7 AND (v = 0 OR EXISTS (SELECT FROM g2 WHERE g2.k = t.v))",
+            [("shuffle", "t", 1), ("shuffle", "g2, stage 1", 2), ("gather", "stage 1, stage 2", 3)],
         ),
     ],
 )

@@ -124,6 +124,8 @@ class QueryBinder:
     ) -> tuple[Logical, list[str]]:
         body = query.body
         if isinstance(body, ast.Select):
+            if body.as_of is not None:
+                self.st.as_of_clauses += (body.as_of,)
             return SelectBinder(self, query, body, scope, keep_unknown=keep_unknown).bind()
         if query.locking:
             strength = query.locking[0].strength
@@ -401,8 +403,6 @@ class SelectBinder:
             raise sql_error(
                 SqlState.SYNTAX_ERROR, "SELECT ... INTO is not allowed here", position=select.into.name.pos
             )
-        if select.as_of is not None:
-            self.st.as_of_clauses += (select.as_of,)
         plan = bind_from(self.queries, select.from_, self.scope)
         plan = self.queries.filtered(plan, self.scope, select.where)
         if self.query.locking:
