@@ -45,10 +45,11 @@ class Server:
     def load(self, suite: Suite) -> None:
         """Create and analyze the tables, and wait until the server has finished its work in the background."""
         for table in suite.tables:
-            self.connection.execute(f"CREATE TABLE {table.name} ({table.columns})")
-            with self.connection.cursor().copy(f"COPY {table.name} FROM STDIN (FORMAT csv)") as copy:
-                for piece in table.csv():
-                    copy.write(piece)
+            with self.connection.transaction():  # COPY is fastest into a table of the same transaction.
+                self.connection.execute(f"CREATE TABLE {table.name} ({table.columns})")
+                with self.connection.cursor().copy(f"COPY {table.name} FROM STDIN (FORMAT csv)") as copy:
+                    for piece in table.csv():
+                        copy.write(piece)
         for text in (*suite.definitions, "VACUUM ANALYZE" if self.is_postgres else "ANALYZE"):
             self.connection.execute(text)
         self.settle()

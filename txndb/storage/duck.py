@@ -21,8 +21,8 @@ import pyarrow as pa
 from txndb.errors import ColumnarError, ColumnarMemoryError, ColumnarQueryError, ColumnarStoreError
 
 BATCH_ROWS: Final = 65_536
-STRING_BATCH_ROWS: Final = 8192
-"""A result with strings is fetched in smaller batches, because a batch is outside DuckDB's memory limit."""
+BATCH_STRING_BYTES: Final = 8 * 1024 * 1024
+"""A batch has so few rows that its strings cannot take more than this, because it is outside DuckDB's memory limit."""
 _NODE_ERRORS: Final = (
     duckdb.IOException,
     duckdb.ConnectionException,
@@ -150,10 +150,10 @@ class DuckConnection:
         except duckdb.Error as error:
             raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
 
-    def query(self, statement: Statement, bytes_max: int) -> Any:
+    def query(self, statement: Statement, bytes_max: int, string_bytes: int = 0) -> Any:
         """Run a query and return its result as an Arrow table. Raise `ColumnarError` if that exceeds `bytes_max`."""
         with _without_error_text(), self._cursor:
-            self.begin(statement)
+            self.begin(statement, string_bytes)
             result, _ = self.fetch(bytes_max + 1)
             if result.nbytes > bytes_max:
                 raise ColumnarQueryError("the result is too large to hold in memory")
@@ -173,12 +173,13 @@ class DuckConnection:
                 self._cursor.unregister("arriving")
                 self._loaded.add(name)
 
-    def begin(self, statement: Statement) -> None:
-        """Start a query, whose result `fetch` returns in parts."""
+    def begin(self, statement: Statement, string_bytes: int) -> None:
+        """Start a query, whose result `fetch` returns in parts. Its strings are at most `string_bytes` long."""
         with _without_error_text():
             self._cursor.execute(*statement)
-            has_strings = any(str(column[1]) in ("VARCHAR", "BLOB") for column in self._cursor.description)
-            self._reader = self._cursor.to_arrow_reader(STRING_BATCH_ROWS if has_strings else BATCH_ROWS)
+            strings = sum(str(column[1]) in ("VARCHAR", "BLOB") for column in self._cursor.description)
+            rows = BATCH_STRING_BYTES // max(1, strings * string_bytes)
+            self._reader = self._cursor.to_arrow_reader(max(1, min(rows, BATCH_ROWS)))
 
     def fetch(self, size: int) -> tuple[Any, bool]:
         """Return the next `size` bytes or a little more of the result as an Arrow table, and whether it has ended."""

@@ -26,9 +26,10 @@ from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.errors import ColumnarError, TxndbError
 from txndb.memory.budget import MemoryKind
 from txndb.sql.columnar import exchanges
-from txndb.storage.duck import DuckDatabase
+from txndb.storage.duck import DuckConnection, DuckDatabase
 
 JOIN = "SELECT a.w % 7, count(*), sum(b.k) FROM t a JOIN t b ON b.w = 99 - a.k GROUP BY 1 ORDER BY 1"
+TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 STAGE = re.compile(r"Stage \d+: (\w+) from (.*) \(nodes=(\S+) tasks=\d+ rows=(\d+) reruns=(\d+)\)")
 
 
@@ -396,6 +397,106 @@ def test_node_answers_the_fragments_of_an_older_gateway():
     sql = dispatch.ColumnarSql(f"SELECT count(*) AS n1 FROM {table.placeholder}", {})
     reply = world.run(columnar._on_fragment(dispatch.Fragment(demands[-1], table.spans, sql)))
     assert columnar.copies.workers.arrow.from_bytes([reply.arrow]).to_pylist() == [{"n1": 20}]
+
+
+# --- subqueries, wide rows and busy nodes
+
+
+def _with_three_ranges(rows=60):
+    world = with_table(rows=rows, started=1)
+    world.at(1, f"ALTER TABLE t SPLIT AT VALUES ({rows // 3}), ({2 * rows // 3})", "ANALYZE")
+    return world
+
+
+def _take_query_threads(workers):
+    """Occupy the threads for queries, as long queries would, and return them."""
+    return [workers._idle.get_nowait() for _ in range(workers._idle.qsize())]
+
+
+def test_correlated_in_subquery_survives_the_shuffle_for_another_subquery():
+    """The SQL of the IN subquery names the outer row's columns, which a later exchange renames."""
+    world = _with_three_ranges()
+    query = (
+        "SELECT k FROM t a WHERE a.v IN (SELECT b.v + 1 FROM t b WHERE b.k = a.k) "
+        "OR EXISTS (SELECT FROM t c WHERE c.k = a.v * 2) ORDER BY 1"
+    )
+    on_columns(world, spread(world, "shuffle"), query)
+
+
+@pytest.mark.parametrize(
+    ("distribution", "match"), [("on", "BETWEEN a.k AND a.k + 1"), ("broadcast", "= a.k")]
+)
+def test_tables_that_are_joined_only_through_the_outer_row_are_not_multiplied(
+    distribution, match, monkeypatch
+):
+    """Each outer row matches at most two rows of each table, so no stage needs to send all pairs of their rows."""
+    monkeypatch.setattr(exchanges, "GATHERED_BYTES_MAX", 0)
+    world = _with_three_ranges(rows=300)
+    query = f"SELECT sum((SELECT sum(b.v + c.v) FROM t b, t c WHERE b.k = a.v AND c.k {match})) FROM t a"
+    stages = stages_of(world, spread(world, distribution), query)
+    assert max((rows for _, _, rows in stages), default=0) <= 900
+
+
+def test_task_takes_wide_rows_from_duckdb_in_parts_that_fit_its_buffer(monkeypatch):
+    """The rows between these stages take 60 MB, although the table and the result are small."""
+    world = with_table(rows=600, started=1)
+    world.at(1, "CREATE TABLE wide AS SELECT repeat('x', 100000) AS note")
+    sizes, fetch = [], DuckConnection.fetch
+
+    def measured(connection, size):
+        rows, has_ended = fetch(connection, size)
+        sizes.append(rows.nbytes)
+        return rows, has_ended
+
+    monkeypatch.setattr(DuckConnection, "fetch", measured)
+    query = (
+        "SELECT max(n), max(length(note)) FROM (SELECT note, rank() OVER (ORDER BY k) AS n FROM t, wide) s"
+    )
+    assert world.execute(spread(world, "broadcast"), query) == [(600, 100000)]
+    assert max(sizes) <= 2 * tasks.FETCH_BYTES
+
+
+def test_waiting_task_begins_no_query_once_duckdb_is_stopping(monkeypatch):
+    """Nothing would interrupt such a query, and closing the database waits for it to end."""
+    world = _with_three_ranges()
+    connection, workers = spread(world, "shuffle"), world.node(1).sql.columnar.copies.workers
+    on_columns(world, connection, TOTAL)
+    threads = _take_query_threads(workers)
+    running = world.start(connection.execute(TOTAL))
+    world.wait(0.2)
+    late_queries, begin = [], DuckConnection.begin
+
+    def recorded(duck, statement, string_bytes):
+        if not workers.is_running and "hash(" in statement[0]:
+            late_queries.append(statement)
+        begin(duck, statement, string_bytes)
+
+    async def stop():
+        for thread in threads:  # Stopping interrupts the queries that had them.
+            workers._idle.put_nowait(thread)
+        await workers.stop()
+
+    monkeypatch.setattr(DuckConnection, "begin", recorded)
+    world.run(stop())
+    world.wait(5)
+    assert running.done()
+    assert len(late_queries) == 0
+
+
+@pytest.mark.parametrize("waiting_queries", [0, 2])
+def test_spread_query_falls_back_to_rows_when_duckdb_is_busy(waiting_queries):
+    """A query waits no longer than it would take on rows, however many tasks of other queries are ahead of it."""
+    world = _with_three_ranges(rows=8000)
+    world.at(1, "ALTER TABLE t SET (columnar = on)")
+    world.execute(forced(world), TOTAL)
+    connection = world.connect(1)
+    world.execute(connection, "SET txndb.distribution = on", "SET statement_timeout = '20s'")
+    assert outcome(world, connection, TOTAL) == [1]
+    _take_query_threads(world.node(1).sql.columnar.copies.workers)
+    for _ in range(waiting_queries):
+        world.start(spread(world, "shuffle").execute(TOTAL))
+    world.wait(0.2)
+    assert "DuckDB is busy with other queries" in outcome(world, connection, TOTAL)
 
 
 # --- pieces

@@ -83,7 +83,10 @@ def _convert_column(
         return _convert_numerics(stored, _TYPES[column.duckdb_type])
     values = pa.array(stored, _TYPES[column.duckdb_type])
     summary = ColumnSummary()
-    if column.kind in ("int", "float") and values.null_count < len(values):
+    if column.duckdb_type in ("VARCHAR", "BLOB") and stored:
+        offsets = np.frombuffer(values.buffers()[1], np.int32, len(values) + 1)
+        summary = ColumnSummary(int(np.diff(offsets).max()).bit_length())
+    elif column.kind in ("int", "float") and values.null_count < len(values):
         numbers = (values.drop_null() if values.null_count else values).to_numpy()
         if column.kind == "int":
             summary = ColumnSummary(max(int(numbers.max()), -int(numbers.min())).bit_length())

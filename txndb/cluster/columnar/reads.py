@@ -149,7 +149,9 @@ class LocalReads:
         """Run a query on prepared copies, and return an Arrow table."""
         statement = current.statement(sql, demand.tables, current.spans, summaries)
         with self.using_duckdb():
-            result = await self._copies.workers.query(statement, bytes_max, patience_s(demand))
+            result = await self._copies.workers.query(
+                statement, sql.string_bytes, bytes_max, patience_s(demand)
+            )
         current.check()
         return result
 

@@ -20,7 +20,7 @@ from txndb.cluster.columnar.copies import NodeCopies
 from txndb.cluster.columnar.messages import Input, Keep, OutputLostError, Pull, Reply, Run, Stored, Task
 from txndb.cluster.columnar.outputs import PAGE_BYTES, Output, Page
 from txndb.cluster.columnar.reads import CurrentCopies, LocalReads, in_parallel, patience_s
-from txndb.cluster.columnar.workers import DuckWorkers
+from txndb.cluster.columnar.workers import BUSY, DuckWorkers
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, ColumnarQueryError, TxndbError
@@ -176,16 +176,26 @@ class TaskRunner:
         if task.partition_count and task.duckdb_version != self._workers.version:
             raise ColumnarError(f"DuckDB has version {self._workers.version}, not {task.duckdb_version}")
         statement = current.statement(task.sql, task.demand.tables, task.spans, task.summaries)
-        async with self._places:
+        await self._take_place(task)
+        try:
             with self._local.using_duckdb(), closing(_Work(self._workers, self._budget, task)) as work:
                 await work.load(self._node, request.query)
                 output, columns = await work.run(statement)
+        finally:
+            self._places.release()
         query.runs[request.number].output = output
         current.check()
         if output.size_bytes > task.reply_bytes_max:
             return Reply(rows=output.rows, columns=columns, page_counts=output.page_counts)
         pages = [await output.read(number, 0, output.size_bytes) for number in range(len(output.page_counts))]
         return Reply(rows=output.rows, columns=columns, pages=pages)
+
+    async def _take_place(self, task: Task) -> None:
+        try:
+            async with asyncio.timeout(patience_s(task.demand)):
+                await self._places.acquire()
+        except TimeoutError:
+            raise ColumnarError(BUSY) from None
 
 
 class _Work:
@@ -261,7 +271,8 @@ class _Work:
 
     def _first_pages(self, statement: Statement) -> list[Page]:
         self._load_arrived()
-        self._connection.begin(statement)
+        assert self._task.sql is not None
+        self._connection.begin(statement, self._task.sql.string_bytes)
         return self._next_pages()
 
     def _next_pages(self) -> list[Page]:

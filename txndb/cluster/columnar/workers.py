@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakSet
 
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
@@ -25,6 +26,8 @@ LIBRARIES_BYTES: Final = 192 * 1024 * 1024
 """What DuckDB, Arrow and their allocators take outside DuckDB's own limit, once they are loaded."""
 WORKING_BYTES_MIN: Final = 512 * 1024 * 1024
 TOO_LITTLE_MEMORY: Final = "columnar copies need 512MB of working memory; raise --memory"
+BUSY: Final = "DuckDB is busy with other queries"
+_DROPPED: Final = "this node's columnar copies were dropped"
 
 
 class DuckWorkers:
@@ -42,6 +45,8 @@ class DuckWorkers:
         self._start_stop_lock = asyncio.Lock()
         self._exclusive_query_lock = asyncio.Lock()
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
+        self._connections: WeakSet[DuckConnection] = WeakSet()
+        """The connections to the current database. Nothing would interrupt a new call on one that is closing."""
         self._last_calls: dict[IoExecutor, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
@@ -91,6 +96,7 @@ class DuckWorkers:
         async with self._start_stop_lock:
             database = self._database
             self._database = None
+            self._connections.clear()
             for connection, call in self._running.items():
                 self._interrupt(connection, call)
             if self._running:
@@ -110,7 +116,9 @@ class DuckWorkers:
         assert self._writer is not None
         await self.call(self._writer, connection, connection.checkpoint)
 
-    async def query(self, statement: Statement, bytes_max: int, patience_s: float | None) -> pa.Table:
+    async def query(
+        self, statement: Statement, string_bytes: int, bytes_max: int, patience_s: float | None
+    ) -> pa.Table:
         """Run a query. Its result is charged a statement's whole share, so that other statements spill sooner."""
 
         async def run(worker: IoExecutor) -> pa.Table:
@@ -118,7 +126,9 @@ class DuckWorkers:
             reservation = self._budget.open(MemoryKind.QUERY, None)
             reservation.resize(self._budget.statement_bytes)
             try:
-                return await self.call(worker, connection, partial(connection.query, statement, bytes_max))
+                return await self.call(
+                    worker, connection, partial(connection.query, statement, bytes_max, string_bytes)
+                )
             finally:
                 self._after_calls(worker, reservation.close)
 
@@ -140,7 +150,7 @@ class DuckWorkers:
             async with asyncio.timeout(patience_s):
                 worker = await self._idle.get()
         except TimeoutError:
-            raise ColumnarError("DuckDB is busy with other queries") from None
+            raise ColumnarError(BUSY) from None
         try:
             return await work(worker)
         finally:
@@ -156,14 +166,16 @@ class DuckWorkers:
 
     def connect(self) -> DuckConnection:
         if self._database is None:
-            raise ColumnarError("this node's columnar copies were dropped")
-        return self._database.connect()
+            raise ColumnarError(_DROPPED)
+        connection = self._database.connect()
+        self._connections.add(connection)
+        return connection
 
     def disconnect(self, connection: DuckConnection) -> None:
         """Close a connection in the background, after its running call if it has one."""
 
         def close(_: object = None) -> None:
-            if self._database is not None and self._writer is not None:
+            if connection in self._connections and self._writer is not None:
                 self._start_call(self._writer, connection, connection.close)
 
         if connection in self._running:
@@ -173,6 +185,8 @@ class DuckWorkers:
 
     async def call(self, worker: IoExecutor, connection: DuckConnection, work: Callable[[], T]) -> T:
         """Run work that uses a connection on a worker's thread."""
+        if connection not in self._connections:
+            raise ColumnarError(_DROPPED)
         call = self._start_call(worker, connection, work)
         try:
             return await asyncio.shield(call)

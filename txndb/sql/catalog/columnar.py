@@ -109,7 +109,7 @@ class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
 
     bits: int = 0
     """An upper bound on the size of the values: every absolute value is below `2 ** bits`. A numeric is measured as an
-    integer, after scaling it to the column's highest scale.
+    integer, after scaling it to the column's highest scale, and a string by its length in bytes.
     """
     scales: tuple[int, ...] = ()
     """The lowest and highest scale of numerics. For floats these count binary digits."""
@@ -139,6 +139,8 @@ class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
 
     text: str
     parameters: dict[str, Any]
+    string_bytes: int = 0
+    """About the length of the longest string that it may return."""
 
 
 class StageInput(msgspec.Struct, frozen=True):

@@ -93,6 +93,15 @@ def correlated_lookup(node: lo.Apply) -> tuple[lo.Logical, Sides] | None:
     return below, sides
 
 
+def correlated_sets(plan: lo.Logical) -> set[int]:
+    """Return the ids of the columns that hold the results of correlated IN subqueries."""
+    return {
+        node.columns[-1].id
+        for node in lo.walk_plan(plan)
+        if isinstance(node, lo.Apply) and node.kind == lo.ApplyKind.SET and node.outer
+    }
+
+
 def rank_limits(plan: lo.Logical) -> dict[lo.Logical, Expr]:
     """Find the windows that only rank all rows, and of which a filter keeps the first. Return the limit of each."""
     limits: dict[lo.Logical, Expr] = {}

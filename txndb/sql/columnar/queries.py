@@ -35,6 +35,7 @@ from txndb.sql.columnar.expressions import Expressions, Parameters
 from txndb.sql.columnar.grouping import Calls, grouped
 from txndb.sql.columnar.plan_shapes import (
     correlated_lookup,
+    correlated_sets,
     group_key_id,
     join_equalities,
     needed_columns,
@@ -90,6 +91,7 @@ class Translator:
         self._exchanges = Exchanges(self._writer, None, {})
         self._needed: dict[lo.Logical, frozenset[int]] = {}
         self._rank_limits: dict[lo.Logical, Expr] = {}
+        self._correlated_sets: set[int] = set()
         self._grouping_depth = 0
         self._outer: dict[int, Value] = {}
         self._correlated: set[int] = set()
@@ -109,6 +111,7 @@ class Translator:
         self._exchanges = Exchanges(self._writer, spread, plan.widths)
         self._needed = needed_columns(plan.query)
         self._rank_limits = rank_limits(plan.query)
+        self._correlated_sets = correlated_sets(plan.query)
         return self.query(plan.query)
 
     def query(self, node: lo.Logical) -> tuple[list[Stage], list[Col]]:
@@ -175,7 +178,18 @@ class Translator:
     def _input(self, node: lo.Logical, below: lo.Logical | None = None) -> Relation:
         """Translate an input of an operator, by default its first, so that the operator can join the same SELECT."""
         rows = self._relation(below or node.inputs()[0])
-        return self._exchanges.gathered(rows) if self._is_per_row(node) else rows
+        return self._exchanges.gathered(rows) if self._stays_in_one_task(node) else rows
+
+    def _stays_in_one_task(self, node: lo.Logical) -> bool:
+        """Whether an operator must not move its inputs, because SQL that is already written names their columns.
+
+        That is so below a correlated subquery's outer row, and above a correlated IN until its result has been read.
+        """
+        return self._is_per_row(node) or any(
+            column.id in self._correlated_sets and column.id in self._needed[below]
+            for below in (node.inputs() if self._correlated_sets else ())
+            for column in below.columns
+        )
 
     def _keys(self, rows: Relation, exprs: Sequence[Expr]) -> list[Key]:
         given = self._over(rows)
@@ -253,6 +267,9 @@ class Translator:
             raise ColumnarError(
                 f'column "{column.name}" of "{table.name}" has a value that DuckDB cannot store'
             )
+        if duckdb_type(col.type) in ("VARCHAR", "BLOB"):
+            self._writer.longest_string = max(self._writer.longest_string, 1 << summary.bits)
+            return Value(f"{alias}.c{column.position}", col.type)
         lowest, scale = summary.scales or (0, 0)
         value = Value(f"{alias}.c{column.position}", col.type, (1 << summary.bits) - 1, scale)
         if (
@@ -512,7 +529,9 @@ class Translator:
         """Bring each outer row together with the rows that its correlated subquery reads, as for a left join."""
         if self._spread is None:
             return rows
-        lookup = None if node.kind == ApplyKind.SET or self._is_per_row(node) else correlated_lookup(node)
+        lookup = (
+            None if node.kind == ApplyKind.SET or self._stays_in_one_task(node) else correlated_lookup(node)
+        )
         if lookup is None:
             return self._exchanges.gathered(rows)
         searched, sides = lookup

@@ -123,6 +123,9 @@ class SqlWriter:
         self._parameters = parameters
         self._numbers = count(1)
         self.conditions = Conditions()
+        self.longest_string = 0
+        """An upper bound on the bytes of the strings in the columns that the query reads."""
+        self._concatenations = 0
 
     def name(self) -> str:
         return f"n{next(self._numbers)}"
@@ -145,4 +148,11 @@ class SqlWriter:
         """Return a complete query with the values of its parameters."""
         if len(text) > TEXT_CHARACTERS_MAX:
             raise ColumnarError("the statement is too large")
-        return ColumnarSql(text, {name: self._parameters.values[name] for name in _PARAMETER.findall(text)})
+        values = self._parameters.values
+        self._concatenations += text.count("||") - 2 * text.count("|| 'E-' ||")  # Those format numerics.
+        constants = (len(value) for value in values.values() if isinstance(value, str | bytes))
+        return ColumnarSql(
+            text,
+            {name: values[name] for name in _PARAMETER.findall(text)},
+            max((self.longest_string, *constants)) * (1 + self._concatenations),
+        )

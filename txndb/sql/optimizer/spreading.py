@@ -58,13 +58,22 @@ class SpreadPlanner:
             return replace(ordered, columns=node.columns)
         inputs = node.inputs()
         if isinstance(node, lo.Apply) and node.outer:
-            inputs = node.input, _with_correlation_on_top(node.subplan, {index for _, index in node.outer})
+            subplan = _with_correlation_on_top(node.subplan, {index for _, index in node.outer})
+            inputs = inputs if self._multiplies_rows(subplan) else (node.input, subplan)
         new = node.with_inputs(tuple(map(self.rewritten, inputs)))
         if isinstance(node, lo.Aggregation) and any(call.distinct for call in node.aggregates):
             read = {key: column for expr in lo.exprs_of(node) for key, column in columns_of(expr).items()}
             input_rows = self.rows[new.inputs()[0]]
             self.distinct_rows[new] = self._context.estimator.groups(read.values(), input_rows)
         return new
+
+    def _multiplies_rows(self, plan: lo.Logical) -> bool:
+        """Whether a tree of joins returns far more rows than it scans, as one without its correlation may."""
+        if not isinstance(plan, lo.Join):
+            return any(map(self._multiplies_rows, plan.inputs()))
+        scans = [node for node in lo.walk_plan(plan) if isinstance(node, lo.Scan)]
+        scanned = sum(self._row_planner.choose(scan, ALL_ROWS).rows for scan in scans)
+        return self._row_planner.choose(plan, ALL_ROWS).rows > 2 * scanned
 
     def _ordered(self, node: lo.Join) -> lo.Logical | None:
         """Return a tree of joins in its best order, or None if it must not be reordered."""
