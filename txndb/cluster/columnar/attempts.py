@@ -30,6 +30,8 @@ RUNS_AT_ONCE_MAX: Final = 3
 """The most nodes that work on one piece because the others are slow."""
 TASK_PIECES_MAX: Final = 16
 """DuckDB plans a scan for each piece, which cannot be interrupted."""
+GATEWAY_PIECES: Final = 4
+"""The gateway's own work counts as this many pieces, when nodes are otherwise equal."""
 FORCED_TASKS: Final = 3
 """If a kind of exchange is forced, each node divides its share into this many tasks, so that tests need few nodes."""
 
@@ -91,7 +93,8 @@ class Attempts:
         self._node = node
         self._demand = demand
         self._tasks_per_node = FORCED_TASKS if is_forced else 1
-        self._busy: Counter[NodeId] = Counter()
+        self._busy = Counter({node.node: GATEWAY_PIECES})
+        """How many pieces each node has been given."""
         self._avoided: set[NodeId] = set()
         """The nodes that have failed a task or were slow. They get only the pieces that no other node can read."""
         self._next_run = 0

@@ -82,6 +82,8 @@ class Translator:
         self.tables: dict[int, TableDesc] = {}
         self.columns_read: list[tuple[TableDesc, int]] = []
         """The table of each scan, and how many columns it reads."""
+        self.strings_read: list[tuple[TableDesc, int]] = []
+        """The table and the id of each column with strings that a scan reads."""
         self._summaries = summaries
         self._zone = zone
         self._writer = SqlWriter(self.parameters)
@@ -268,6 +270,7 @@ class Translator:
                 f'column "{column.name}" of "{table.name}" has a value that DuckDB cannot store'
             )
         if duckdb_type(col.type) in ("VARCHAR", "BLOB"):
+            self.strings_read.append((table, col.id))
             self._writer.longest_string = max(self._writer.longest_string, 1 << summary.bits)
             return Value(f"{alias}.c{column.position}", col.type)
         lowest, scale = summary.scales or (0, 0)

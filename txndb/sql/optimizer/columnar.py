@@ -68,26 +68,28 @@ class ColumnarPlanner(PhysicalPlanner):
         cost = costs.of_columnar(
             len(translator.columns_read), scanned, on_rows.cost, on_rows.rows, len(columns)
         )
-        spreader = SpreadPlanner(self._context, self._row_planner)
-        spread = ph.SpreadQuery(
-            spreader.rewritten(node),
-            spreader.rows,
-            spreader.distinct_rows,
-            self._context.estimator.widths,
-            costs.of_columnar_work(scanned, on_rows.cost),
-            len(translator.columns_read),
-        )
         return ph.ColumnarRows(
             rows=on_rows.rows,
             startup_cost=cost,
             cost=cost,
             number=len(self.parts),
             query=node,
-            spread=spread,
+            spread=self._spread_query(node, translator, costs.of_columnar_work(scanned, on_rows.cost)),
             tables=tuple(copied_table(table, statistics(table).rows) for table in tables),
             constants=tuple(translator.parameters.wanted.values()),
             **layout_fields(node.columns),
         )
+
+    def _spread_query(self, node: lo.Logical, translator: Translator, work_us: float) -> ph.SpreadQuery:
+        estimator = self._context.estimator
+        for table, column_id in translator.strings_read:
+            work_us += (
+                self._context.statistics(table).rows * estimator.width([column_id]) * costs.COLUMNAR_BYTE
+            )
+        spreader = SpreadPlanner(self._context, self._row_planner)
+        query = spreader.rewritten(node)
+        scans = len(translator.columns_read)
+        return ph.SpreadQuery(query, spreader.rows, spreader.distinct_rows, estimator.widths, work_us, scans)
 
 
 def with_columnar(

@@ -79,6 +79,8 @@ COLUMNAR_QUERY: Final = 2000.0
 COLUMNAR_SCAN: Final = 1000.0
 COLUMNAR_VALUE: Final = 0.003
 """Reading one value of a columnar copy."""
+COLUMNAR_BYTE: Final = 0.004
+"""Decompressing and processing one byte of a string. It counts only in the decision to spread a query."""
 COLUMNAR_SPEEDUP: Final = 50.0
 """DuckDB is taken to do a plan's other work this many times as fast as the row executor."""
 COLUMNAR_OUTPUT: Final = 0.08
