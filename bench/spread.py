@@ -16,6 +16,7 @@ from functools import partial
 from statistics import geometric_mean
 from typing import NamedTuple
 
+import psycopg
 from queries import Server
 from suite import Query, Suite, Table
 from support.clusters import pids_of, temporary_cluster
@@ -47,7 +48,9 @@ def orders(scale: float) -> Suite:
     def csv(rows: int, line: Callable[[int, str], str]) -> Iterator[bytes]:
         for first in range(1, rows + 1, 1000):
             numbers = range(first, min(first + 1000, rows + 1))
-            yield "".join(line(number, hashlib.md5(b"%d" % number).hexdigest()) for number in numbers).encode()
+            yield "".join(
+                line(number, hashlib.md5(b"%d" % number).hexdigest()) for number in numbers
+            ).encode()
 
     customers = Table(
         "customers",
@@ -66,10 +69,13 @@ def orders(scale: float) -> Suite:
     return Suite([customers, ordered], [], [Query(*query) for query in ORDER_QUERIES.items()], ())
 
 
-def build_copies(server: Server, suite: Suite) -> None:
+def build_copies(server: Server, suite: Suite, urls: Sequence[str]) -> None:
     """Wait until every node has a columnar copy of every table, and is idle."""
     for table in suite.tables:
         server.connection.execute(f"ALTER TABLE {table.name} SET (columnar = on)")
+    for url in urls:  # A node reads the catalog when it first runs a statement.
+        with psycopg.connect(url) as connection:
+            connection.execute(f"SELECT FROM {suite.tables[0].name} LIMIT 1")
     ready = "SELECT count(*) FROM txndb_internal.columnar_copies WHERE state = 'ready'"
     while server.connection.execute(ready).fetchone()[0] < len(server.pids) * len(suite.tables):
         time.sleep(2)
@@ -90,14 +96,19 @@ def measure(server: Server, query: Query) -> Measurement:
 
 def answer_of(server: Server, query: Query) -> list[list[bytes | None]]:
     result = server.connection.execute(query.text).pgresult
-    return [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+    return [
+        [result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)
+    ]
 
 
 def on_txndb(suite: Suite, nodes: int, memory: str) -> list[Measurement]:
     with temporary_cluster(nodes, [f"--memory={memory}"]) as cluster:
         server = Server(cluster.nodes[0].url, pids_of(cluster.nodes))
         server.load(Suite(suite.tables, [], suite.queries, ()))
-        build_copies(server, suite)
+        build_copies(server, suite, [node.url for node in cluster.nodes])
+        server.connection.execute(
+            "SET CLUSTER SETTING rebalance = off"
+        )  # Moves would add to the nodes' times.
         return [measure(server, query) for query in suite.queries]
 
 

@@ -265,6 +265,19 @@ def test_only_the_task_of_a_failed_or_slow_node_runs_again(cluster, before_tasks
 
 
 @pytest.mark.slow
+def test_tasks_that_all_take_longer_than_estimated_do_not_run_again(cluster, before_tasks, reads):
+    connection = forced(cluster, 2)
+    expected = on_columns(cluster, connection, GROUPS)
+
+    async def delay_scans(node, task):
+        await asyncio.sleep(0 if task.inputs else 10)
+
+    before_tasks.append(delay_scans)
+    assert cluster.execute(connection, GROUPS) == expected
+    assert [stage.reruns for stage in reads[-1].reports] == [0, 0]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_query_survives_a_node_that_keeps_output(cluster, stored_outputs, before_tasks, reads, fault):
     connection = spread(cluster, "shuffle", 2)

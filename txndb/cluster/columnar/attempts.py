@@ -25,7 +25,7 @@ SLOW_S: Final = 0.5
 SLOW_FACTOR: Final = 2
 """Once half of a stage's tasks have ended, another is slow after `SLOW_S` plus this many times the longest of them."""
 SLOW_SHARE: Final = 0.1
-"""Until then, a task is slow after `SLOW_S` plus this part of the statement's estimated time on rows."""
+"""The only task of a stage is slow after `SLOW_S` plus this part of the statement's estimated time on rows."""
 RUNS_AT_ONCE_MAX: Final = 3
 """The most nodes that work on one piece because the others are slow."""
 TASK_PIECES_MAX: Final = 16
@@ -228,9 +228,12 @@ class Attempts:
         began_s = loop.time()
         while not attempt.done():
             await asyncio.wait([attempt], timeout=SLOW_S / 2)
-            expected_s = SLOW_SHARE * self._demand.row_cost_us / 1e6
             if 2 * len(job.durations_s) >= job.task_count:
                 expected_s = SLOW_FACTOR * max(job.durations_s)
+            elif job.task_count == 1:
+                expected_s = SLOW_SHARE * self._demand.row_cost_us / 1e6
+            else:
+                continue  # If most tasks take long, the estimate is wrong, and repeating them would only add work.
             if may_be_slow and loop.time() - began_s >= SLOW_S + expected_s:
                 return
 
