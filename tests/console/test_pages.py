@@ -243,8 +243,8 @@ def test_copies_page_draws_the_stages_of_a_running_query(monkeypatch):
     world.until(lambda: "3 running" in world.text("copies") and "rows: 100" in world.text("copies"))
     page = world.text("copies")
     assert "A query of node 2" in page
-    assert "Stage 1: shuffle of t tasks: 3 done nodes: 1, 2, 3 rows: 100, reruns: 0" in page
-    assert "Stage 3: result waiting" in page
+    assert "Stage 1: shuffle from t tasks: 3 done nodes: 1, 2, 3 rows: 100, reruns: 0" in page
+    assert "Stage 3: result from stage 2 waiting" in page
     world.loop.call_soon(may_end.set)
     assert world.finish(running).rows == [(100,)]
     assert "Stage" not in world.text("copies")

@@ -13,9 +13,9 @@ from txndb.sql.catalog.columnar import StageReport
 
 STAGES_SHOWN: Final = 100
 BOX_WIDTH: Final = 190
-BOX_HEIGHT: Final = 82
+BOX_HEIGHT: Final = 99
 COLUMN_WIDTH: Final = 230
-ROW_HEIGHT: Final = 98
+ROW_HEIGHT: Final = 115
 LINE_HEIGHT: Final = 17
 LINE_CHARACTERS: Final = 28
 
@@ -81,7 +81,8 @@ def _box(number: int, stage: StageReport, x: int, y: int) -> Html:
         kind = "done" if stage.tasks else "waiting"
         tasks = f"tasks: {stage.tasks} done" if stage.tasks else "waiting"
     texts = (
-        f"Stage {number + 1}: {stage.exchange}" + f" of {', '.join(stage.tables)}" * bool(stage.tables),
+        f"Stage {number + 1}: {stage.exchange}",
+        f"from {stage.sources}",
         tasks,
         f"nodes: {', '.join(map(str, stage.nodes)) or '–'}",
         f"rows: {stage.rows:,}, reruns: {stage.reruns}",

@@ -198,6 +198,11 @@ class StageReport(msgspec.Struct, array_like=True):
     running_tasks: int = 0
     reruns: int = 0
 
+    @property
+    def sources(self) -> str:
+        """The tables and the earlier stages that it reads. Users see stages numbered from 1."""
+        return ", ".join([*self.tables, *(f"stage {earlier + 1}" for earlier in self.inputs)])
+
 
 def stage_reports(stages: Sequence[Stage]) -> list[StageReport]:
     """Describe stages that have not begun."""

@@ -72,8 +72,7 @@ def add_stages(tree: Node, stages: Mapping[int, Sequence[StageReport]], *, has_r
     assert isinstance(tree.operator, Physical)
     for part in islice(columnar_parts(tree.operator), 1):
         for number, stage in enumerate(stages.get(part.number, ()), 1):
-            sources = [*stage.tables, *(f"stage {earlier + 1}" for earlier in stage.inputs)]
-            line = f"{stage.exchange} from {', '.join(sources)}"
+            line = f"{stage.exchange} from {stage.sources}"
             if has_run:
                 nodes = ",".join(map(str, stage.nodes))
                 line += f" (nodes={nodes} tasks={stage.tasks} rows={stage.rows} reruns={stage.reruns})"
