@@ -35,6 +35,7 @@ BENCHMARKS = {
     "shop": "queries.py shop --nodes 1 3",
     "tpch on rows": "queries.py tpch --columnar off",
     "tpch": "queries.py tpch --nodes 1 3 --change 1",
+    "spread": "spread.py tpch",
     "analytics": "analytics.py",
     "passes": "duckdb_passes.py",
     "sentences": "vectors.py --data sentences",

@@ -52,7 +52,7 @@ _REPORTS: Final = "columnar copies"
 _PROGRESS: Final = "columnar progress"
 STAGES_US: Final = 25_000
 """What the stages of a spread query are estimated to cost for each table that it scans, and once more."""
-EXCHANGE_FACTOR: Final = 1.5
+EXCHANGE_FACTOR: Final = 2.0
 """A spread query is estimated to do this many times the work of one node."""
 WORKER_US: Final = 10_000
 """A query gets one worker for its hash partitions for this much estimated work."""
