@@ -21,10 +21,12 @@ from tests.support.cluster.columnar import (
 )
 from txndb.cluster.columnar import copies, copy, dispatch, messages, stages, tasks
 from txndb.cluster.columnar.key_ranges import place_of, range_conditions
+from txndb.cluster.columnar.outputs import Output
 from txndb.cluster.columnar.pieces import Piece, share_out
 from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.errors import ColumnarError, TxndbError
 from txndb.memory.budget import MemoryKind
+from txndb.resources.scheduler import TENANT
 from txndb.sql.columnar import exchanges
 from txndb.storage.duck import DuckConnection, DuckDatabase
 
@@ -238,6 +240,14 @@ def test_exchanges_beyond_the_memory_of_a_statement_are_paged_and_spill(stored_o
     assert held(world) == [0, 0, 0]
 
 
+def test_exchanges_are_background_work_so_that_transactions_go_first(stored_outputs, monkeypatch):
+    world, read, tenants = _with_three_ranges(), Output.read, []
+    monkeypatch.setattr(Output, "read", lambda *args: tenants.append(TENANT.get()) or read(*args))
+    monkeypatch.setattr(stages, "REPLIES_BYTES", -1)  # Otherwise an empty output is read for its reply.
+    on_columns(world, spread(world, "shuffle"), TOTAL)
+    assert set(tenants) == {world.node(1).scheduler.background}
+
+
 # --- faults
 
 
@@ -303,10 +313,13 @@ def test_all_consumers_read_the_same_run_of_a_task(cluster, stored_outputs, befo
     query = "SELECT count(*), sum(s.k) FROM (SELECT k, row_number() OVER () - 1 AS n FROM t) s JOIN t ON t.k = s.n"
     connection = spread(cluster, "shuffle", 2)
     assert on_columns(cluster, connection, query) == [(100, 4950)]
-    results_of, consumers = stages.StagedRead._results_of, []
+    input_of, consumers = stages.StagedRead._input, []
 
-    def reversed_after_the_loss(read, stage):
-        return results_of(read, stage)[:: -1 if consumers else 1]
+    def reversed_after_the_loss(read, source, partitions):
+        rows = input_of(read, source, partitions)
+        if consumers:
+            rows.stored.reverse()
+        return rows
 
     async def lose_output_after_the_first_consumers(node, task):
         if len(task.inputs) == 2:
@@ -315,7 +328,7 @@ def test_all_consumers_read_the_same_run_of_a_task(cluster, stored_outputs, befo
                 await asyncio.sleep(0.2)
                 _drop_outputs(cluster, 2)
 
-    monkeypatch.setattr(stages.StagedRead, "_results_of", reversed_after_the_loss)
+    monkeypatch.setattr(stages.StagedRead, "_input", reversed_after_the_loss)
     before_tasks.append(lose_output_after_the_first_consumers)
     assert cluster.execute(connection, query) == [(100, 4950)]
     assert reads[-1].nodes

@@ -52,6 +52,7 @@ class Job:
         self, pieces: list[Piece], make_task: Callable[[list[Piece]], Task], report: StageReport
     ) -> None:
         self.has_one_task_per_node = False
+        """Whether a node gets all of its pieces in one task, however many they are."""
         self.pieces = pieces
         self.make_task = make_task
         self.report = report
@@ -101,7 +102,7 @@ class Attempts:
         self._held: dict[int, NodeId] = {}
         """The runs that may be in progress or keep an output, and are still wanted."""
         self._storing: dict[int, NodeId] = {}
-        """Those of them that have been accepted."""
+        """The accepted runs whose output a node keeps."""
         self._holders: set[NodeId] = set()
         """The nodes that may hold anything, wanted or not."""
 

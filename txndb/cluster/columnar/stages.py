@@ -175,7 +175,7 @@ class StagedRead:
         )
 
     def _input(self, source: StageInput, partitions: Sequence[int]) -> Input:
-        results = self._results_of(source.stage)
+        results = self._jobs[source.stage].accepted
         pages = [results[0].reply.columns]
         stored = []
         for result in results:
@@ -186,9 +186,6 @@ class StagedRead:
                 elif reply.page_counts[number]:
                     stored.append(Stored(result.node, result.run, number, reply.page_counts[number]))
         return Input(source.name, pages, stored)
-
-    def _results_of(self, stage: int) -> list[Result]:
-        return self._jobs[stage].accepted
 
     # --- the order of stages, and recovery
 

@@ -249,7 +249,7 @@ class _Work:
         task = self._task
         output = Output(self._budget, task.partition_count or 1)
         try:
-            step = partial(self._first_pages, statement)
+            step: Callable[[], list[Page]] = partial(self._first_pages, statement)
             while True:
                 pages = await self._workers.call(worker, self._connection, step)
                 await output.add(pages)
@@ -257,7 +257,7 @@ class _Work:
                     raise ColumnarQueryError("the result is too large to hold in memory")
                 if not self._is_connected:
                     return output, self._workers.arrow.without_rows(pages[0].arrow)
-                step = partial(self._next_pages)
+                step = self._next_pages
         except BaseException:
             output.close()
             raise
