@@ -100,6 +100,7 @@ def test_node_cut_off_from_the_majority_cannot_commit(cluster: RealCluster) -> N
 
 
 def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCluster) -> None:
+    earlier = len(cluster.story)  # The tests of this module share the cluster.
     cluster.crash(2)
     run_transaction(cluster.connect(1), transfer)
     cluster.restart(2)
@@ -107,7 +108,7 @@ def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCl
     run_transaction(cluster.connect(2), transfer)
     cluster.resume(1)
     assert balances(cluster) == [(98,), (102,)]
-    assert [line.split(maxsplit=1)[1] for line in cluster.story if "node 2" in line] == [
+    assert [line.split(maxsplit=1)[1] for line in cluster.story[earlier:] if "node 2" in line] == [
         "kill node 2",
         "start node 2",
     ]
