@@ -53,7 +53,12 @@ CATEGORIES = {
     "I": "network address",
     "V": "bit string",
 }
-WHO_SETS = {"user": "any session", "superuser": "superusers", "tenant": "ALTER ROLE or DATABASE"}
+WHO_SETS = {
+    "user": "any session",
+    "superuser": "superusers",
+    "backend": "any session, at login",
+    "tenant": "ALTER ROLE or DATABASE",
+}
 
 
 def code(text):

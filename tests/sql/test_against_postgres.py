@@ -1,5 +1,8 @@
 """Every statement in `postgres/*.txt` behaves as on PostgreSQL 15, in the simple and extended protocols.
 
+Those in `postgres18/*.txt` behave as on PostgreSQL 18, with `txndb.compatibility = postgres18`. They do so without that
+setting too, unless the name of their section ends in "with the setting".
+
 The comparison covers rows, column names and types, command tags, SQLSTATEs, error positions, notices and the
 transaction status. Known differences are marked in the files, and an obsolete mark fails the test. A statement marked
 as refused must fail with 0A000 and a position.
@@ -18,12 +21,15 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.support.postgres.records import Mode, Records
+from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION
 from tests.support.postgres.statements import recorded_section, run_in_empty_database
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
 SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
+FILES_18 = sorted((Path(__file__).parent / "postgres18").glob("*.txt"))
+SECTIONS_18 = [(path, name) for path in FILES_18 for name, _ in wire.read(path)]
 FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
 
 
@@ -57,31 +63,47 @@ def _alike(first: wire.Outcome, second: wire.Outcome) -> bool:
 
 @pytest.mark.process
 @pytest.mark.parametrize(
-    ("path", "name", "shortcuts"),
-    [pytest.param(path, name, "on", id=f"{path.stem}-{name}") for path, name in SECTIONS]
+    ("path", "name", "options"),
+    [pytest.param(path, name, "", id=f"{path.stem}-{name}") for path, name in SECTIONS]
     + [
-        pytest.param(path, name, "off", id=f"{path.stem}-{name} without shortcuts", marks=pytest.mark.slow)
+        pytest.param(
+            path,
+            name,
+            "-c txndb.batch_statements=off",
+            id=f"{path.stem}-{name} without shortcuts",
+            marks=pytest.mark.slow,
+        )
         for path, name in SECTIONS
         if path.stem in FILES_WITH_STATEMENTS_BY_KEY
+    ]
+    + [
+        pytest.param(path, name, "-c txndb.compatibility=postgres18", id=f"18-{path.stem}-{name}")
+        for path, name in SECTIONS_18
+    ]
+    + [
+        pytest.param(path, name, "", id=f"18-{path.stem}-{name} without the setting", marks=pytest.mark.slow)
+        for path, name in SECTIONS_18
+        if not name.endswith("with the setting")
     ],
 )
 def test_statements_match_postgres(
     path: Path,
     name: str,
-    shortcuts: str,
+    options: str,
     postgres_records: Records,
     postgres_mode: Mode,
     request: pytest.FixtureRequest,
 ) -> None:
     statements = dict(wire.read(path))[name]
     record_name = re.sub(r"\W+", "_", name.lower())
-    expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
+    version = NEWEST_VERSION if path in FILES_18 else REFERENCE_VERSION
+    expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements, version)
     if postgres_mode is not Mode.READ:
         return  # This mode only checks or rewrites the record.
     node_fixture = "spilling_node_url" if path.stem == "spilling_writes" else "node_url"
     url = request.getfixturevalue(node_fixture)
-    if shortcuts == "off":
-        url = make_conninfo(url, options="-c txndb.batch_statements=off")
+    if options:
+        url = make_conninfo(url, options=options)
     actual = run_in_empty_database(url, statements)
     problems: list[str] = []
     for statement in statements:

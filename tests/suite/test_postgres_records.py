@@ -10,7 +10,7 @@ ANSWERS = [[("é", None)], b"\0\n"]
 
 
 def answers(directory, mode, *, name="sample", questions=QUESTIONS, live=ANSWERS, setup="schema"):
-    def server_url():
+    def server_url(version):
         assert mode is not Mode.READ
         return "url"
 

@@ -7,6 +7,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
+from txndb.sql.catalog.postgres_versions import COMPATIBILITY
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
@@ -80,7 +81,7 @@ async def open_maintenance_session(
     if not isinstance(database, DatabaseDesc):
         database = catalog.databases()[0]
     options = dict.fromkeys(("statement_timeout", "transaction_timeout", "lock_timeout"), "0")
-    options["default_transaction_read_only"] = "off"
+    options |= {"default_transaction_read_only": "off", COMPATIBILITY: "postgres15"}
     options |= {"application_name": name, "search_path": search_path}
     return _new_session(services, catalog, role, database, options)
 
@@ -99,6 +100,7 @@ def _new_session(
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, database, options)
+    info.postgres = context.settings.adopt_postgres_version()
     assign_tenant(context, context.functions.catalog)
     context.apply_settings()
     # A client that routes must know that it has reached the right cluster.

@@ -90,10 +90,18 @@ def peer_url(start_peer: Callable[[int], str], peer_version: int) -> str:
 
 
 @pytest.fixture(scope="session")
-def recording_server_url() -> Iterator[str]:
-    """The URL of a dedicated PostgreSQL server for recording expected results, which other tests cannot affect."""
-    with temporary_postgres(autovacuum=False) as url:  # An ANALYZE at a random time could reorder rows.
-        yield url
+def start_recording_server() -> Iterator[Callable[[int], str]]:
+    """Yield a function that returns the URL of a version's server for recording, which other tests cannot affect."""
+    with ExitStack() as servers:
+
+        @cache
+        def start(version: int) -> str:
+            if find_postgres(version) is None:
+                pytest.skip(not_installed(version))
+            # An ANALYZE at a random time could reorder rows.
+            return servers.enter_context(temporary_postgres(version, autovacuum=False))
+
+        yield start
 
 
 @pytest.fixture
@@ -102,9 +110,11 @@ def postgres_mode(request: pytest.FixtureRequest) -> Mode:
 
 
 @pytest.fixture
-def postgres_records(request: pytest.FixtureRequest, postgres_mode: Mode) -> Records:
+def postgres_records(
+    request: pytest.FixtureRequest, postgres_mode: Mode, start_recording_server: Callable[[int], str]
+) -> Records:
     return Records(
         postgres_mode,
-        server_url=lambda: request.getfixturevalue("recording_server_url"),
+        server_url=start_recording_server,
         command=f"pytest --postgres=record {shlex.quote(request.node.nodeid)}",
     )

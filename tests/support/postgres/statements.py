@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import empty_database
+from tests.support.postgres.server import REFERENCE_VERSION
 from tests.support.sql import wire
 
 Fields = dict[str, Any]
@@ -40,7 +41,7 @@ def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tu
 
 
 def recorded_section(
-    records: Records, name: str, statements: list[wire.Statement]
+    records: Records, name: str, statements: list[wire.Statement], version: int = REFERENCE_VERSION
 ) -> dict[tuple[int, str], wire.Outcome]:
     """Return PostgreSQL's recorded outcome of each statement, keyed by line number and protocol mode."""
 
@@ -51,7 +52,9 @@ def recorded_section(
             for statement in statements
         ]
 
-    answers = records.answers(f"statements/{name}", [_question(statement) for statement in statements], ask)
+    directory = "statements" if version == REFERENCE_VERSION else f"statements{version}"
+    questions = [_question(statement) for statement in statements]
+    answers = records.answers(f"{directory}/{name}", questions, ask, version=version)
     return {
         (statement.line, mode): outcome
         for statement, answer in zip(statements, answers, strict=True)

@@ -30,6 +30,7 @@ from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.planner_settings import PlannerSettings
+from txndb.sql.catalog.postgres_versions import POSTGRES_15, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource
@@ -222,8 +223,10 @@ class SessionInfo(msgspec.Struct):
     """The database's non-default locale settings, keyed by their pg_database columns `datcollate` and `datctype`."""
     row_security: bool = True
     """The setting `row_security`. If False, a statement that row-level security would restrict fails instead."""
+    postgres: PostgresVersion = POSTGRES_15
+    """The version that the session behaves as."""
     privileges_key: str = ""
-    """`role_id`, `session_role_id` and `row_security`, encoded for plan cache keys."""
+    """`role_id`, `session_role_id`, `row_security` and `postgres`, encoded for plan cache keys."""
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     columnar: ColumnarCopies = ColumnarCopies()

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import RELEASE
 from txndb.resources.scheduler import Flow
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
@@ -145,7 +146,7 @@ class SessionContext:
         settings = self.settings
         self.settings_version += 1
         self.parameters |= settings.reported()
-        self.parameters["server_version"] = self.services.server_version
+        self.parameters["server_version"] = f"{settings.get('server_version')} (txndb {RELEASE})"
         self.identity.apply_settings()
         self.functions.info.planner_settings = planner_settings(settings.get)
         self.parameters["session_authorization"] = self.identity.session_user.name

@@ -76,7 +76,7 @@ class Identity:
         info.user = user.name
         info.role_id = user.id
         info.session_role_id = self.session_user.id
-        info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security}"
+        info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security} {info.postgres.major}"
         self._search_path.refresh()
 
     @contextmanager

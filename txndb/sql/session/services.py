@@ -11,7 +11,6 @@ from weakref import WeakValueDictionary
 from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Charge
-from txndb.releases.versions import RELEASE
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
@@ -166,7 +165,6 @@ class SqlServices:
         random_bytes: Callable[[int], bytes],
         virtual: VirtualSchemas,
         admin: Admin,
-        server_version: str = f"15.0 (txndb {RELEASE})",
         settings: dict[str, str] | None = None,
         budget: MemoryBudget,
         host: SessionHost,
@@ -205,7 +203,6 @@ class SqlServices:
         self.columnar = ColumnarCopies()
         self.feed: ChangeFeed
         """The node sets this before the first session."""
-        self.server_version = server_version
         self.settings = {
             "max_connections": str(kv.limits.connections),
             "max_wal_senders": str(kv.limits.connections),

@@ -17,6 +17,7 @@ from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
+from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
@@ -168,7 +169,7 @@ def _settable_parameter(name: str) -> Parameter | None:
     parameter = SETTINGS.get(name.lower())
     if parameter is None and "." not in name:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
-    if parameter is not None and parameter.context[0] not in ("user", "superuser"):
+    if parameter is not None and parameter.context[0] not in ("user", "superuser", "backend"):
         raise sql_error(SqlState.CANT_CHANGE_RUNTIME_PARAM, f'parameter "{parameter.name}" cannot be changed')
     return parameter
 
@@ -215,6 +216,12 @@ class Settings:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
         return parameter.default
 
+    def adopt_postgres_version(self) -> PostgresVersion:
+        """Complete the defaults at login with those that `txndb.compatibility` selects, and return its version."""
+        version = POSTGRES_VERSIONS[self.get(COMPATIBILITY)]
+        self.defaults = version.defaults | self.defaults
+        return version
+
     def show(self, name: str) -> str:
         """Return a parameter's value as SHOW prints it."""
         value = self.get(name)
@@ -247,6 +254,12 @@ class Settings:
     def set(self, name: str, value: str | None) -> None:
         """Validate and set a parameter. A value of None resets it to its default."""
         key = name.lower()
+        if key == COMPATIBILITY:
+            raise sql_error(
+                SqlState.CANT_CHANGE_RUNTIME_PARAM,
+                f'parameter "{key}" cannot be set after connection start',
+                hint="Set it with ALTER DATABASE, ALTER ROLE or the connection's options, and connect again.",
+            )
         if key in GUARDED:
             must_be_session_setting(key)
             self.permit(key, value)
