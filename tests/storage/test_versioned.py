@@ -14,7 +14,7 @@ import pytest
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
 from txndb.errors import InternalError
-from txndb.storage import deletions, mvcc
+from txndb.storage import deletions, mvcc, versioned
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.rocks import RocksEngine
@@ -162,3 +162,18 @@ def test_iterating_over_wide_rows_reads_only_a_few_pairs_for_each_one(reverse, m
     for count, _ in enumerate(engine.iterate(*data_span(b"", KEY_MAX), reverse=reverse), 1):
         assert len(read) <= 2 * count + 2
     assert count == 200
+
+
+def test_rows_of_two_kilobytes_need_no_iterator_once_they_are_written_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    engine = migrated(MemoryEngine())
+    with monkeypatch.context() as older_release:
+        older_release.setattr(versioned, "LIVE_VALUE_BYTES_MAX", 512)
+        write(engine, [b"k"], 1, b"a" * 2000)
+    write(engine, [b"k"], 2, b"b" * 2000)
+    with monkeypatch.context() as without_iterators:
+        without_iterators.delattr(MemoryEngine, "cursor")
+        write(engine, [b"k"], 3, b"c" * 2000)
+        assert mvcc.get_newest(engine, [b"k"], 1 << 20, 3) == ([b"c" * 2000], 3)
+    assert [mvcc.get(engine, b"k", ts) for ts in (1, 2)] == [(b"a" * 2000, 1), (b"b" * 2000, 2)]

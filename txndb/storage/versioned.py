@@ -35,7 +35,11 @@ from txndb.storage.dispatcher import WriteDispatcher
 from txndb.storage.engine import DELETE, PUT, Cursor, Engine, Op, Pair, WriteBatch
 from txndb.storage.recent_changes import RecentChanges
 
-LIVE_VALUE_BYTES_MAX: Final = 512
+LIVE_VALUE_BYTES_MAX: Final = 2048
+"""Up to this size, moving a value costs less than the iterator that reads and writes would need to find it.
+
+Stores may have smaller values whose entry is `IN_HISTORY`, until their next write.
+"""
 IN_HISTORY: Final = b""
 """The entry of a key whose versions must be looked up in the history. It sorts before every stamp."""
 MIGRATION_STEP_BYTES: Final = 1024 * 1024
