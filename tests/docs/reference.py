@@ -27,7 +27,7 @@ from txndb.sql.types.core import DEFINITIONS, format_type, type_extension
 POSTGRESQL = "https://www.postgresql.org/docs/15"
 SUBJECTS = {
     "Comparison": "comparison",
-    "Mathematics": "arithmetic math",
+    "Mathematics": "arithmetic math random_values",
     "Strings": "string regexp",
     "Binary and bit strings": "bytea bits",
     "Dates and times": "datetime",
@@ -88,7 +88,8 @@ def signature(function):
     if function.variadic:
         arguments += f"{', ' * bool(arguments)}{function.variadic}, …"
     returns_set = isinstance(function, SetFunction) or getattr(function, "columns", ())
-    return f"({arguments}) → {'setof ' * bool(returns_set)}{function.result}"
+    version = f" (PostgreSQL {function.since_postgres})" * (function.since_postgres > 15)
+    return f"({arguments}) → {'setof ' * bool(returns_set)}{function.result}{version}"
 
 
 def builtins_section(title, builtins):

@@ -181,3 +181,5 @@ class Since:
     """A backup's checkpoint may list gaps before its position, so that several ranges can be read at once."""
     SNAPSHOT_PARTITIONS: Final = 16
     """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
+    NEWER_EXPRESSIONS: Final = 16
+    """Stored definitions may use the functions, casts and query syntax that came with PostgreSQL 16 to 18."""

@@ -48,6 +48,7 @@ class Handshake:
         self._stream = stream
         self._transport = transport
         self._authenticator = authenticator
+        self._system_user: str | None = None
         self._certificates = certificates
         self._host = host_of(transport)
         sock = transport.get_extra_info("socket")  # a simulated connection has none
@@ -91,11 +92,9 @@ class Handshake:
         """Return the client's and the server's addresses and the TLS details, for the session to report."""
         ends = (self._transport.get_extra_info(name) for name in ("peername", "sockname"))
         client, server = (end[:2] if isinstance(end, tuple) else None for end in ends)
-        return (
-            Connection(client, server, self._tunnel.describe())
-            if self._tunnel
-            else Connection(client, server)
-        )
+        if self._tunnel:
+            return Connection(client, server, self._tunnel.describe(), self._system_user)
+        return Connection(client, server, system_user=self._system_user)
 
     def _encrypt(self, check_peer: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
         assert self._certificates is not None
@@ -125,6 +124,8 @@ class Handshake:
         )
         try:
             method = await self._run_authentication(client)
+            if method != "trust":
+                self._system_user = f"{method.removesuffix('-plus')}:{user}"
             yield
         except TxndbError as error:
             self._authenticator.log_refusal("sql", client, error)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import BINARY_VERSION
 from txndb.sql.binder.definitions.resolver import Resolver, list_node
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.bridge import yield_point
@@ -174,6 +175,8 @@ class BindContext:
     """The times of the AS OF SYSTEM TIME clauses that have been bound."""
     bound_lists: frozenset[RowList] = frozenset()
     """Those of `row_lists` that have been bound."""
+    cluster_version: int = BINARY_VERSION
+    """The cluster version, if this context binds the definitions of a DDL statement."""
 
     def __init__(
         self,
@@ -255,7 +258,16 @@ class BindContext:
         """
         made = type(self)(self.catalog, self.info, self.virtual, types, self.context)
         made.resolver = self.resolver
+        made.cluster_version = self.cluster_version
         return made
+
+    def check_storable(self, what: str, since: int) -> None:
+        """Raise 0A000 if a definition that is to be stored uses a feature which older nodes could not bind."""
+        if self.resolver is not None and self.cluster_version < since:
+            raise FeatureNotSupportedError(
+                f"{what} cannot be used in a definition before all members of the cluster run this release",
+                hint="See txndb_cluster_version in /metrics.",
+            )
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """Create a column with a new id."""

@@ -47,6 +47,8 @@ class Connection(msgspec.Struct, frozen=True):
     server: tuple[str, int] | None = None
     tls: dict[str, str | int | bool | None] = msgspec.field(default_factory=lambda: {"ssl": False})
     """The session's columns of pg_stat_ssl."""
+    system_user: str | None = None
+    """How the client has proved its identity, as `method:name`, or None if it did not have to."""
 
 
 class SlotUse(msgspec.Struct):

@@ -195,6 +195,7 @@ class DdlContext:
         """Return a new context for binding expressions as the current user."""
         made = BindContext(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
         made.variables = self.variables
+        made.cluster_version = self.kv.version_in_use
         return made
 
     def apply(self, put: Sequence[Descriptor], dropped: Sequence[int] = ()) -> None:

@@ -15,6 +15,7 @@ from txndb.sql.functions.definition import (
     Generic,
     Implementation,
     Types,
+    added,
     reduction,
     skip_null,
 )
@@ -23,6 +24,7 @@ from txndb.sql.types.casts import int8_of
 from txndb.sql.types.core import (
     ANY,
     ANYARRAY,
+    ANYELEMENT,
     ANYENUM,
     BOOL,
     BYTEA,
@@ -35,6 +37,7 @@ from txndb.sql.types.core import (
     INTERVAL,
     MONEY,
     NUMERIC,
+    RECORD,
     TEXT,
     type_by_oid,
 )
@@ -122,6 +125,8 @@ def _extremes(name: str, smallest: bool) -> Iterator[Aggregate]:
     ordered = [oid for oid, one in DEFINITIONS.items() if one.extremes]
     for t in (ANYARRAY, ANYENUM, *map(type_by_oid, ordered)):
         yield Aggregate(name, (t,), t, step, combine=combine)
+    # These have no `combine`, so that they are not pushed down to nodes that may lack them.
+    yield from added(18, *(Aggregate(name, (t,), t, step) for t in (BYTEA, RECORD)))
 
 
 def _string_step(state: list[Datum] | None, value: Datum, delimiter: Datum) -> list[Datum] | None:
@@ -143,6 +148,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *_extremes("max", False),
     Aggregate("count", (), INT8, lambda state: state + 1, init=int, combine=op.add),
     Aggregate("count", (ANY,), INT8, lambda state, _: state + 1, init=int, combine=op.add),
+    *added(16, Aggregate("any_value", (ANYELEMENT,), ANYELEMENT, skip_null(lambda first, _: first))),
     reduction("bool_and", BOOL, op.and_),
     reduction("every", BOOL, op.and_),
     reduction("bool_or", BOOL, op.or_),

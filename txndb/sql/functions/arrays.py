@@ -27,11 +27,12 @@ from txndb.sql.functions.definition import (
     Operator,
     SetFunction,
     Types,
+    added,
     collect,
     identity,
     with_types,
 )
-from txndb.sql.large_values import PART_BYTES, check_room, paced
+from txndb.sql.large_values import PART_BYTES, check_room, paced, paced_sort
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANYARRAY,
@@ -46,7 +47,7 @@ from txndb.sql.types.core import (
     element_of,
 )
 from txndb.sql.types.nested.arraytext import shape
-from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, sort_key
+from txndb.sql.types.ordering import Key, compares, elements, group_key, lower_bounds, sort_key
 from txndb.sql.types.text import strings
 from txndb.sql.types.textio import text_formatter
 
@@ -444,6 +445,31 @@ def _width_bucket(types: Types, value: Datum, thresholds: list[Datum]) -> int:
     return bisect_right(thresholds, key(value), key=key)
 
 
+def _reverse(value: list[Datum]) -> list[Datum]:
+    return value and with_bounds(value[::-1], lower_bounds(value))
+
+
+def _sort(
+    types: Types, value: list[Datum], descending: bool = False, nulls_first: bool | None = None
+) -> list[Datum]:
+    """Sort the first dimension of an array. By default, NULL sorts as if it were larger than all other values."""
+    if len(value) < 2:
+        return value
+    item_type = types[0] if depth(value) > 1 else element_of(types[0]) or TEXT
+    if not compares(item_type):
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, f"could not identify a comparison function for type {item_type.base}"
+        )
+    known = [item for item in paced(value, PART_BYTES) if item is not None]
+    items = paced_sort(known, sort_key(item_type) or identity)
+    if descending:
+        items.reverse()
+    nulls: list[Datum] = [None] * (len(value) - len(items))
+    if nulls_first is None:
+        nulls_first = descending
+    return with_bounds(nulls + items if nulls_first else items + nulls, lower_bounds(value))
+
+
 def _subscripts(
     types: Types, value: list[Datum], dimension: int, reverse: bool = False
 ) -> Iterator[tuple[int]]:
@@ -495,6 +521,18 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("array_to_string", (ANYARRAY, TEXT), TEXT, with_types(_join), needs="session"),
     _non_strict("array_to_string", (ANYARRAY, TEXT, TEXT), TEXT, with_types(_join), needs="session"),
     Function("width_bucket", (_ITEM, _ARRAY), INT4, with_types(_width_bucket)),
+    *added(
+        18,
+        Function("array_reverse", (ANYARRAY,), ANYARRAY, _reverse),
+        Function(
+            "array_sort",
+            (ANYARRAY, BOOL, BOOL),
+            ANYARRAY,
+            with_types(_sort),
+            optional=2,
+            parameters="array descending nulls_first",
+        ),
+    ),
     SetFunction("unnest", (ANYARRAY,), ANYELEMENT, _unnest),
     SetFunction("generate_subscripts", (ANYARRAY, INT4, BOOL), INT4, with_types(_subscripts), optional=1),
     Aggregate("array_agg", (ANYNONARRAY,), ANYARRAY, collect, strict=False),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-from functools import partial
+import zlib
+from functools import cache, partial
 from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
-from txndb.sql.functions.definition import Builtin, Function, Operator
+from txndb.sql.functions.definition import Builtin, Function, Operator, added
 from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.large_values import pause
 from txndb.sql.types.binio import binary_encoder
@@ -18,6 +19,9 @@ from txndb.sql.types.encodings import Decoder, Encoding, encode, find_encoding
 from txndb.sql.types.text import patterns, strings
 
 HASHED_AT_ONCE_BYTES: Final = 4 * 1024 * 1024
+_CRC_PIECE_BYTES: Final = 4096
+_CASTAGNOLI: Final = 0x82F63B78
+"""The polynomial of CRC-32C, with its bits reversed."""
 
 
 def _checked_index(size: int, index: int) -> int:
@@ -86,6 +90,33 @@ def digest(algorithm: str, data: bytes) -> bytes:
     return hashed.digest()
 
 
+def _crc32(data: bytes) -> int:
+    crc = 0
+    for start in range(0, len(data), HASHED_AT_ONCE_BYTES):
+        pause(STATEMENT_TURN_STEPS if start else 1)
+        crc = zlib.crc32(data[start : start + HASHED_AT_ONCE_BYTES], crc)
+    return crc
+
+
+@cache
+def _crc32c_table() -> list[int]:
+    table = list(range(256))
+    for _ in range(8):
+        table = [crc >> 1 ^ _CASTAGNOLI * (crc & 1) for crc in table]
+    return table
+
+
+def _crc32c(data: bytes) -> int:
+    table = _crc32c_table()
+    crc = 0xFFFFFFFF
+    for start in range(0, len(data), _CRC_PIECE_BYTES):
+        piece = data[start : start + _CRC_PIECE_BYTES]
+        pause(len(piece) // 16)
+        for byte in piece:
+            crc = table[crc & 0xFF ^ byte] ^ crc >> 8
+    return crc ^ 0xFFFFFFFF
+
+
 BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("||", (BYTEA, BYTEA), BYTEA, strings.concatenate, source=CONCATENATION),
     Operator("~~", (BYTEA, BYTEA), BOOL, patterns.bytea_like),
@@ -119,6 +150,12 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *(
         Function(f"{t.name}send", (t,), BYTEA, binary_encoder(t))
         for t in (BOOL, INT2, INT4, INT8, FLOAT4, FLOAT8)
+    ),
+    *added(
+        18,
+        Function("crc32", (BYTEA,), INT8, _crc32),
+        Function("crc32c", (BYTEA,), INT8, _crc32c),
+        Function("reverse", (BYTEA,), BYTEA, lambda value: value[::-1]),
     ),
     Function("uuid_send", (UUID,), BYTEA, bytes),
 )

@@ -7,8 +7,8 @@ from functools import partial
 from itertools import product
 from typing import Final
 
-from txndb.sql.functions.definition import Builtin, Function, Operator, swapped
-from txndb.sql.types import arithmetic
+from txndb.sql.functions.definition import Builtin, Function, Operator, added, swapped
+from txndb.sql.types import arithmetic, casts
 from txndb.sql.types.core import (
     BOOL,
     DATE,
@@ -120,6 +120,19 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("timezone", (INTERVAL, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_offset),
     Function("timezone", (INTERVAL, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_offset),
     Function("timezone", (INTERVAL, TIMETZ), TIMETZ, clock.at_offset),
+    *added(
+        17,
+        _zoned("timezone", (TIMESTAMPTZ,), TIMESTAMP, casts.timestamptz_to_timestamp),
+        _zoned("timezone", (TIMESTAMP,), TIMESTAMPTZ, casts.timestamp_to_timestamptz),
+        _now("timezone", (TIMETZ,), TIMETZ, clock.at_local),
+    ),
+    *added(
+        16,
+        _zoned("date_add", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_add_interval),
+        _zoned("date_subtract", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_sub_interval),
+        Function("date_add", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.add_in_zone),
+        Function("date_subtract", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.subtract_in_zone),
+    ),
     *(Function("isfinite", (t,), BOOL, fns.is_finite_stamp) for t in (TIMESTAMP, TIMESTAMPTZ)),
     Function("isfinite", (DATE,), BOOL, fns.is_finite_date),
     Function("isfinite", (INTERVAL,), BOOL, lambda _: True),

@@ -9,16 +9,19 @@ resolution returns a record of the same class, with concrete types in place of p
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Final, Literal, TypeVar
 
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import TEXT, SqlType
 
 Types = tuple[SqlType, ...]
 Implementation = Callable[..., Datum]
+NOT_IN_POSTGRES: Final = 1000
+"""The `since_postgres` of txndb's own functions."""
 
 
 def identity(value: Datum) -> Datum:
@@ -104,11 +107,35 @@ class Builtin:
 
     The registry fills it in for overloads whose first argument has an extension's type.
     """
+    since_postgres: int = 0
+    """The PostgreSQL version that introduced it, or 0 if txndb has always had it. See `added`."""
+    stored_since: int = 0
+    """The cluster version from which views, defaults and other stored definitions may use it."""
+
+    def yields_to_users(self, postgres_major: int) -> bool:
+        """Whether a user's function of the same name takes precedence, in a session that behaves as that version.
+
+        Schemas may have defined the name before txndb did, and their calls must keep their meaning.
+        """
+        return self.since_postgres > postgres_major or (bool(self.since_postgres) and postgres_major == 15)
 
     @property
     def args(self) -> tuple[int, ...]:
         """The oids of the argument types."""
         return tuple([type_.oid for type_ in self.arg_types])
+
+
+B = TypeVar("B", bound=Builtin)
+
+
+def added(since_postgres: int, *builtins: B) -> tuple[B, ...]:
+    """Mark built-ins that cluster version 16 adds, and that PostgreSQL has had since the given version (at least 15).
+
+    Users' functions take precedence over them, and the system catalog of an earlier PostgreSQL does not list them.
+    """
+    return tuple(
+        replace(one, since_postgres=since_postgres, stored_since=Since.NEWER_EXPRESSIONS) for one in builtins
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,12 @@ from functools import partial
 from typing import Final
 
 from txndb.primitives.datum import Datum
-from txndb.sql.functions.definition import Builtin, Function
+from txndb.sql.functions.definition import Builtin, Function, added
 from txndb.sql.types.core import (
+    BOOL,
     BPCHAR,
+    BYTEA,
+    DATE,
     FLOAT4,
     FLOAT8,
     INT2,
@@ -19,6 +22,7 @@ from txndb.sql.types.core import (
     NUMERIC,
     OID,
     TEXT,
+    TIMESTAMPTZ,
     UUID,
     SqlType,
 )
@@ -37,6 +41,12 @@ _TYPES_BY_FUNCTION: Final = {
     "hashtext": TEXT,
     "uuid_hash": UUID,
 }
+_SINCE_POSTGRES_18: Final = {
+    "hashbool": BOOL,
+    "hashbytea": BYTEA,
+    "hashdate": DATE,
+    "timestamptz_hash": TIMESTAMPTZ,
+}
 
 
 def _signed(number: int, bits: int) -> int:
@@ -53,11 +63,14 @@ def _extended_hash(type_: SqlType, value: Datum, seed: int) -> int:
     return _signed(seeded_hash(type_, value, seed % 2**64), 64)
 
 
-def _functions() -> Iterator[Function]:
-    for name, type_ in _TYPES_BY_FUNCTION.items():
+def _functions(types_by_function: dict[str, SqlType]) -> Iterator[Function]:
+    for name, type_ in types_by_function.items():
         extended_name = f"{name}_extended" if "_" in name else f"{name}extended"
         yield Function(name, (type_,), INT4, partial(_hash, type_))
         yield Function(extended_name, (type_, INT8), INT8, partial(_extended_hash, type_))
 
 
-BUILTINS: Final[tuple[Builtin, ...]] = tuple(_functions())
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    *_functions(_TYPES_BY_FUNCTION),
+    *added(18, *_functions(_SINCE_POSTGRES_18)),
+)

@@ -16,6 +16,7 @@ from txndb.sql.functions.definition import (
     Implementation,
     Operator,
     SetFunction,
+    added,
     collect,
     identity,
     swapped,
@@ -89,7 +90,29 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
     items = partial(build.array_of_items, finish)
     pairs = partial(build.object_of_pairs, finish)
     yield aggregate(f"{name}_agg", (ANYELEMENT,), final=items, prepare="json_agg_transfn")
-    yield aggregate(f"{name}_object_agg", (ANY, ANY), final=pairs, prepare="json_object_agg_transfn")
+    yield aggregate(
+        f"{name}_object_agg",
+        (ANY, ANY),
+        final=pairs,
+        prepare="json_object_agg_transfn",
+    )
+    yield from added(
+        16, aggregate(f"{name}_agg_strict", (ANYELEMENT,), final=items, prepare="json_agg_strict_transfn")
+    )
+    for suffix in ("_strict", "_unique", "_unique_strict"):
+        final = partial(build.object_of_present_pairs, finish, is_unique="unique" in suffix)
+        prepare = "json_object_agg_strict_transfn" if "strict" in suffix else "json_object_agg_transfn"
+        yield from added(
+            16,
+            aggregate(
+                f"{name}_object_agg{suffix}", (ANY, ANY), final=final, prepare=prepare
+            ),
+        )
+    strip = access.strip_nulls if t == JSONB else access.strip_json_nulls
+    yield Function(f"{name}_strip_nulls", (t,), t, strip)
+    yield from added(
+        18, Function(f"{name}_strip_nulls", (t, BOOL), t, strip, parameters="target strip_in_arrays")
+    )
 
 
 def _jsonb_operators() -> Iterator[Builtin]:
@@ -142,8 +165,6 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *_path_function(Function, "jsonb_path_query_array", JSONB, path.query_array),
     *_path_function(Function, "jsonb_path_query_first", JSONB, path.query_first),
     *_path_function(SetFunction, "jsonb_path_query", JSONB, path.query_rows),
-    Function("json_strip_nulls", (JSON,), JSON, access.strip_json_nulls),
-    Function("jsonb_strip_nulls", (JSONB,), JSONB, access.strip_nulls),
     Function("jsonb_pretty", (JSONB,), TEXT, text.pretty),
     _editor("jsonb_set", fn=access.set_path, parameters="jsonb_in path replacement create_if_missing"),
     _editor("jsonb_insert", fn=access.insert_path, parameters="jsonb_in path replacement insert_after"),
@@ -160,4 +181,17 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _session("array_to_json", (ANYARRAY, BOOL), JSON, with_types(build.array_to_json), optional=1),
     _session("json_agg_transfn", (ANYELEMENT,), TEXT, with_types(build.item_text), strict=False),
     _session("json_object_agg_transfn", (ANY, ANY), TEXT, with_types(build.pair_text), strict=False),
+    *added(
+        16,
+        _session(
+            "json_agg_strict_transfn", (ANYELEMENT,), TEXT, with_types(build.strict_item_text), strict=False
+        ),
+        _session(
+            "json_object_agg_strict_transfn",
+            (ANY, ANY),
+            TEXT,
+            with_types(build.strict_pair_text),
+            strict=False,
+        ),
+    ),
 )

@@ -38,6 +38,7 @@ from txndb.sql.types.core import (
     SqlType,
     element_of,
 )
+from txndb.sql.types.json.scanning import validate
 from txndb.sql.types.nested.records import field_names, field_types
 from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.textio import text_formatter
@@ -201,9 +202,36 @@ def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
     return f"{_key_text(types[0], key, ctx)} : {write(types[1], value, ctx)}"
 
 
+def strict_item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
+    """Like `item_text`, but return "" for NULL, which `array_of_items` leaves out."""
+    return "" if value is None else item_text(types, ctx, value)
+
+
+def strict_pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
+    """Like `pair_text`, but return only the key if the value is NULL. `present_pairs` leaves that out."""
+    return _key_text(types[0], key, ctx) if value is None else pair_text(types, ctx, key, value)
+
+
+def present_pairs(pairs: list[str], *, is_unique: bool) -> list[str]:
+    """Return the pairs that have a value. With `is_unique`, raise 22030 if any two have the same key."""
+    keys = set()
+    present = []
+    for pair in paced(pairs, PART_BYTES):
+        key, end = validate(pair, 0)
+        if key in keys:
+            raise sql_error(
+                SqlState.DUPLICATE_JSON_OBJECT_KEY_VALUE, f"duplicate JSON object key value: {pair[:end]}"
+            )
+        if is_unique:
+            keys.add(key)
+        if end < len(pair):
+            present.append(pair)
+    return present
+
+
 def _enclosed(opening: str, texts: list[str], closing: str) -> str:
     """Join texts between brackets. The result may be very large, so it is built without intermediate copies."""
-    parts = texts.copy()
+    parts = list(filter(None, texts)) or [""]
     parts[0] = opening + parts[0].removeprefix("\n ")
     parts[-1] += closing
     return ", ".join(parts)
@@ -215,3 +243,7 @@ def array_of_items(finish: Finish, state: list[str] | None) -> str | None:
 
 def object_of_pairs(finish: Finish, state: list[str] | None) -> str | None:
     return None if state is None else finish(_enclosed("{ ", state, " }"))
+
+
+def object_of_present_pairs(finish: Finish, state: list[str] | None, *, is_unique: bool) -> str | None:
+    return None if state is None else object_of_pairs(finish, present_pairs(state, is_unique=is_unique))

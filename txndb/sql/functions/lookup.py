@@ -25,6 +25,7 @@ from txndb.sql.functions.definition import (
     Operator,
     SetFunction,
     Types,
+    added,
     identity,
 )
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, volatility_of
@@ -135,9 +136,10 @@ def _resolve_function(name: str, actual: Types) -> Function:
         cast = find_cast(actual[0], target)  # `int4(x)` is a cast.
         if cast is not None:
             fn, source = (identity, "{0}") if cast.fn is None else (cast.fn, cast.source)
-            return Function(
+            function = Function(
                 name, actual, target, fn, source=source, needs=cast.needs, volatility=cast.volatility
             )
+            return added(cast.since_postgres, function)[0] if cast.since_postgres else function
     return _specialize(_choose(name, actual, overloads))
 
 

@@ -12,11 +12,10 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.arithmetic import range_checked
-from txndb.sql.functions.definition import Builtin, Function, Implementation
-from txndb.sql.functions.seeded_random import set_seed
+from txndb.sql.functions.definition import Builtin, Function, Implementation, added
 from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mod
 from txndb.sql.types.casts import int4_of
-from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, VOID
+from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC
 from txndb.sql.types.numeric import decimals, numericmath
 
 FACTORIAL_MAX: Final = 32_177
@@ -95,6 +94,17 @@ def _asind(x: float) -> float:
 
 def _acosd(x: float) -> float:
     return 90 - _asind(x) if x <= 0.5 else math.acos(x) / math.acos(0.5) * 60
+
+
+def _gamma(fn: Callable[[float], float], value: float) -> float:
+    """Call `math.gamma` or `math.lgamma`. As in PostgreSQL, a pole counts as an overflow."""
+    try:
+        result = fn(value)
+    except (OverflowError, ValueError):
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow") from None
+    if result == 0 and fn is math.gamma:
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow")
+    return result
 
 
 def factorial(value: int) -> Decimal:
@@ -183,8 +193,11 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("degrees", (FLOAT8,), FLOAT8, lambda value: float_div(value, _DEGREE)),
     Function("radians", (FLOAT8,), FLOAT8, lambda value: float_mul(value, _DEGREE)),
     Function("pi", (), FLOAT8, lambda: math.pi),
-    Function("random", (), FLOAT8, lambda ctx: ctx.random(), needs="rand"),
-    Function("setseed", (FLOAT8,), VOID, set_seed, needs="rand"),
+    *added(16, *(Function(fn.__name__, (FLOAT8,), FLOAT8, fn) for fn in (math.erf, math.erfc))),
+    *added(
+        18,
+        *(Function(fn.__name__, (FLOAT8,), FLOAT8, partial(_gamma, fn)) for fn in (math.gamma, math.lgamma)),
+    ),
     *(Function("abs", (t,), t, range_checked(abs, t)) for t in (INT2, INT4, INT8)),
     *(Function("mod", (t, t), t, int_mod, source="int_mod({0}, {1})") for t in (INT2, INT4, INT8)),
     *(Function("gcd", (t, t), t, range_checked(math.gcd, t)) for t in (INT4, INT8)),

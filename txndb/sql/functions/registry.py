@@ -23,6 +23,7 @@ from txndb.sql.functions import (
     math,
     network,
     ordered_sets,
+    random_values,
     ranges,
     regexp,
     series,
@@ -54,6 +55,7 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
     *math.BUILTINS,
     *network.BUILTINS,
     *ordered_sets.BUILTINS,
+    *random_values.BUILTINS,
     *ranges.BUILTINS,
     *regexp.BUILTINS,
     *series.BUILTINS,
@@ -104,7 +106,11 @@ AGGREGATES: Final = _by_name(Aggregate)
 WINDOW_FUNCTIONS: Final = _by_name(WindowFunction)
 
 ORDERED_SETS: Final = frozenset(name for name, overloads in AGGREGATES.items() if overloads[0].ordered_set)
-PARAMETERS: Final = {one.name: one.parameters for one in _DECLARED if one.parameters}
+PARAMETERS: Final[dict[str, list[str]]] = {}
+"""The lists of parameter names of each function that can be called in named notation."""
+for _declared in _DECLARED:
+    if _declared.parameters:
+        PARAMETERS.setdefault(_declared.name, []).append(_declared.parameters)
 FUNCTION_EXTENSIONS: Final = {"gen_random_uuid": "pgcrypto"} | {
     one.name: one.extension
     for table in (FUNCTIONS, SET_FUNCTIONS, AGGREGATES)
@@ -119,10 +125,6 @@ EXTENSION_NAMES: Final = frozenset(
     name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )
 """The names of the functions that only an extension has."""
-NEWER_NAMES: Final = frozenset(
-    (*(function.name for function in uuids.AFTER_POSTGRESQL_15), "txndb_partitions")
-)
-"""The names of functions that PostgreSQL 15 lacks. Many schemas define their own, which take precedence."""
 
 
 def function_exists(name: str) -> bool:

@@ -9,12 +9,13 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.functions.definition import Builtin, SetFunction
+from txndb.sql.functions.definition import Builtin, SetFunction, added
 from txndb.sql.types.arithmetic import timestamptz_add_interval
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TIMESTAMP, TIMESTAMPTZ
-from txndb.sql.types.datetime.interval import Interval, add_to_timestamp
+from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TEXT, TIMESTAMP, TIMESTAMPTZ
+from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.zones import zone_by_name
 
 
 def _ascends(step: int | Decimal) -> bool:
@@ -53,6 +54,11 @@ def _in_zone(ctx: EvalContext, start: int, stop: int, step: Interval) -> Iterato
     return _timestamps(start, stop, step, partial(timestamptz_add_interval, ctx))
 
 
+def _in_named_zone(start: int, stop: int, step: Interval, zone_name: str) -> Iterator[tuple[int]]:
+    zone = zone_by_name(zone_name)
+    return _timestamps(start, stop, step, lambda value, span: add_to_timestamptz(value, span, zone))
+
+
 _series = partial(SetFunction, "generate_series")
 BUILTINS: Final[tuple[Builtin, ...]] = (
     _series((INT4, INT4, INT4), INT4, _integers, optional=1),
@@ -60,4 +66,5 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _series((NUMERIC, NUMERIC, NUMERIC), NUMERIC, _numerics, optional=1),
     _series((TIMESTAMP, TIMESTAMP, INTERVAL), TIMESTAMP, _timestamps),
     _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, _in_zone, needs="session"),
+    *added(16, _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, _in_named_zone)),
 )

@@ -19,10 +19,11 @@ from txndb.sql.functions.definition import (
     Operator,
     SetFunction,
     Types,
+    added,
     with_text_cast,
     with_types,
 )
-from txndb.sql.large_values import CACHED_LENGTH_MAX
+from txndb.sql.large_values import CACHED_LENGTH_MAX, paced
 from txndb.sql.types import lettercase
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -80,6 +81,14 @@ def _normalize(value: str, form: str = "NFC") -> str:
                 )
             return unicodedata.normalize(known, value)
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid normalization form: {form}")
+
+
+def _is_assigned(value: str) -> bool:
+    return value.isascii() or all(unicodedata.category(character) != "Cn" for character in paced(value))
+
+
+def _unsigned_digits(form: str, bits: int, value: int) -> str:
+    return format(value % (1 << bits), form)
 
 
 def as_rows(fn: Implementation) -> Implementation:
@@ -145,6 +154,14 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("chr", (INT4,), TEXT, strings.character),
     Function("to_hex", (INT4,), TEXT, strings.to_hex4),
     Function("to_hex", (INT8,), TEXT, strings.to_hex8),
+    *added(
+        17,
+        *(Function("to_bin", (t,), TEXT, partial(_unsigned_digits, "b", 8 * t.length)) for t in (INT4, INT8)),
+        *(Function("to_oct", (t,), TEXT, partial(_unsigned_digits, "o", 8 * t.length)) for t in (INT4, INT8)),
+        Function("unicode_assigned", (TEXT,), BOOL, _is_assigned),
+        Function("unicode_version", (), TEXT, lambda: unicodedata.unidata_version.rpartition(".")[0]),
+    ),
+    *added(18, Function("casefold", (TEXT,), TEXT, lettercase.casefold)),
     Function("is_normalized", (TEXT, TEXT), BOOL, lambda v, *form: _normalize(v, *form) == v, optional=1),
     Function("normalize", (TEXT, TEXT), TEXT, _normalize, optional=1),
     Function("unistr", (TEXT,), TEXT, identifiers.unistr),

@@ -73,13 +73,12 @@ def _timestamp(value: bytes) -> int | None:
     return int.from_bytes(value[:6]) * 1000 - UNIX_EPOCH_US if _version(value) == 7 else None
 
 
-AFTER_POSTGRESQL_15: Final = (
-    Function("uuidv4", (), UUID, _uuid_v4, needs="rand"),
-    Function("uuidv7", (INTERVAL,), UUID, _uuid_v7, needs="rand", optional=1),
-    Function("uuid_extract_version", (UUID,), INT2, _version),
-    Function("uuid_extract_timestamp", (UUID,), TIMESTAMPTZ, _timestamp),
-)
 BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("gen_random_uuid", (), UUID, _uuid_v4, needs="rand"),
-    *AFTER_POSTGRESQL_15,
+    Function("uuidv4", (), UUID, _uuid_v4, needs="rand", since_postgres=18),
+    Function(
+        "uuidv7", (INTERVAL,), UUID, _uuid_v7, needs="rand", optional=1, parameters="shift", since_postgres=18
+    ),
+    Function("uuid_extract_version", (UUID,), INT2, _version, since_postgres=17),
+    Function("uuid_extract_timestamp", (UUID,), TIMESTAMPTZ, _timestamp, since_postgres=17),
 )

@@ -124,6 +124,8 @@ class _Deparser:
                 return "NULL" if n.value is None else str(n.value).lower() + "." * point
             case ast.Param():
                 return f"${n.index}"
+            case ast.ColumnRef(parts=("system_user",)):
+                return '"system_user"'
             case ast.ColumnRef():
                 return _dotted(n.parts)
             case ast.Verbatim():
@@ -195,6 +197,8 @@ class _Deparser:
         if n.oid != ast.BUILT_IN or any(isinstance(arg, ast.NamedArg) for arg in n.args):
             return ""
         match n.name, n.args:
+            case ("system_user",), ():
+                return "SYSTEM_USER"
             case ("extract",), (ast.Cast(arg=ast.Literal(kind="string", value=str(field))), source):
                 word = field if quote_ident(field) == field else quote_literal(field)
                 return f"EXTRACT({word} FROM {self.sql(source)})"

@@ -25,10 +25,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS
+from txndb.sql.types.numeric import notation
 from txndb.text.lexical import (
     CONTINUATION,
     DOLLAR_QUOTE,
     ESCAPE_STRING_PART,
+    LETTER_OR_DIGIT,
     LINE_COMMENT,
     NUMBER,
     QUOTED_IDENTIFIER,
@@ -67,6 +69,7 @@ _MASTER: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _WORD_RE: Final = re.compile(WORD)
+_JUNK_RE: Final = re.compile(LETTER_OR_DIGIT)
 _SPACE_RE: Final = re.compile(f"{SPACE}+")
 _LINE_COMMENT_RE: Final = re.compile(LINE_COMMENT)
 _CONTINUATION_RE: Final = re.compile(CONTINUATION)
@@ -297,9 +300,13 @@ def _operator(text: str, start: int) -> Token:
 
 
 def _number(sql: str, text: str, start: int, end: int) -> Token:
-    junk = _WORD_RE.match(sql, end)
-    if junk is not None:
-        raise near_error("trailing junk after numeric literal", sql, start, end + 1)
+    if _WORD_RE.match(sql, end):  # It goes on in another notation, such as 0x1F or 1_000.
+        whole = notation.NUMBER.match(sql, start)
+        assert whole is not None
+        end = whole.end()
+        if _JUNK_RE.match(sql, end):
+            raise near_error("trailing junk after numeric literal", sql, start, end + 1)
+        text = notation.decimal_text(whole[0])
     if text.isdigit():
         return Token("INTEGER", text, start, end)
     return Token("NUMERIC", text, start, end)

@@ -29,7 +29,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.executor.table import Row
-from txndb.sql.functions.definition import CatalogFunction, Generic
+from txndb.sql.functions.definition import NOT_IN_POSTGRES, CatalogFunction, Generic
 from txndb.sql.functions.lookup import missing
 from txndb.sql.session.services import SqlServices
 from txndb.sql.snapshots.access import qualified_name, readable_table
@@ -85,6 +85,7 @@ def partitions_function(services: SqlServices) -> CatalogFunction:
         Generic(for_types),
         optional=1,
         parameters="tables hold",
+        since_postgres=NOT_IN_POSTGRES,
         strict=False,
         volatility="v",
         columns=_COLUMNS,

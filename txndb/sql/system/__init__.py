@@ -39,6 +39,7 @@ from txndb.sql.system import (
     information_schema_acl,
     information_schema_types,
     information_schema_usage,
+    inputs,
     object_identity,
     objects,
     partitions,
@@ -55,7 +56,7 @@ from txndb.sql.system import (
     triggers,
     views,
 )
-from txndb.sql.system.builtin import Builtins, Function
+from txndb.sql.system.builtin import Builtins, Function, listed_since
 from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
@@ -103,6 +104,7 @@ def catalog_functions() -> list[CatalogFunction]:
     return [
         *found,
         *collations.collation_functions(),
+        *inputs.input_functions(),
         *object_identity.identity_functions(),
         *privilege_functions(),
         *properties.property_functions(),
@@ -128,7 +130,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
     builtins = Builtins(
-        Function(0, f.name, f.args, f.result.oid, "f", f.strict, "s")
+        Function(0, f.name, f.args, f.result.oid, "f", f.strict, "s", listed_since=listed_since(f))
         for one in functions
         for f in overloads_of(one)
     )

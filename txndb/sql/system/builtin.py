@@ -31,7 +31,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
-from txndb.sql.functions.definition import Operator
+from txndb.sql.functions.definition import Builtin, Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
@@ -226,6 +226,13 @@ class Function(msgspec.Struct, frozen=True):
     variadic: int = 0
     returns_set: bool = False
     extension: str = ""
+    listed_since: int = 0
+    """The first version of PostgreSQL whose catalog has the function, or 0 if every session sees it."""
+
+
+def listed_since(builtin: Builtin) -> int:
+    """Return the `listed_since` of a built-in. The functions that earlier releases listed stay in every catalog."""
+    return builtin.since_postgres if builtin.stored_since and builtin.since_postgres > 15 else 0
 
 
 def _registered_functions() -> Iterator[Function]:
@@ -234,10 +241,12 @@ def _registered_functions() -> Iterator[Function]:
             variadic = f.variadic.oid if f.variadic else 0
             args = (*f.args, variadic) if variadic else f.args
             facts = f.strict, f.volatility, variadic, table is SET_FUNCTIONS, f.extension
-            yield Function(0, f.name, args, f.result.oid, "f", *facts)
+            yield Function(0, f.name, args, f.result.oid, "f", *facts, listed_since=listed_since(f))
     for a in chain(*AGGREGATES.values(), *WINDOW_FUNCTIONS.values()):
         kind = "a" if a.name in AGGREGATES else "w"
-        yield Function(0, a.name, a.args, a.result.oid, kind, False, extension=a.extension)
+        yield Function(
+            0, a.name, a.args, a.result.oid, kind, False, extension=a.extension, listed_since=listed_since(a)
+        )
 
 
 def _type_functions() -> Iterator[Function]:
@@ -270,6 +279,11 @@ def _type_functions() -> Iterator[Function]:
     yield Function(0, "enum_send", (ANYENUM.oid,), BYTEA.oid)
 
 
+def _cast_since(source: int, target: int) -> int:
+    cast = find_cast(type_by_oid(source), type_by_oid(target))
+    return cast.since_postgres if cast else 0
+
+
 def _cast_extension(source: int, target: int) -> str:
     return type_extension(target) or type_extension(source)
 
@@ -292,6 +306,7 @@ def _cast_functions() -> Iterator[Function]:
                 target,
                 volatility=cast.volatility,
                 extension=_cast_extension(source, target),
+                listed_since=cast.since_postgres,
             )
 
 
@@ -332,7 +347,7 @@ class Builtins:
         self.functions = number_functions(more)
         self.by_oid = {f.oid: f for f in self.functions}
         self.by_name: dict[str, list[Function]] = {}
-        for function in self.functions:
+        for function in sorted(self.functions, key=lambda one: one.listed_since):
             self.by_name.setdefault(function.name, []).append(function)
 
     def oid_by_name(self, name: str) -> int:
@@ -342,19 +357,22 @@ class Builtins:
 
     def _listed(self, view: View | None) -> Iterator[Function]:
         unlisted = view.unlisted if view else ()
-        return (f for f in self.functions if f.extension not in unlisted)
+        major = view.info.postgres.major if view else 0
+        return (f for f in self.functions if f.extension not in unlisted and f.listed_since <= major)
 
     def pg_proc(self, view: View | None = None) -> Iterator[Row]:
         """Yield the pg_proc rows of built-in functions.
 
         Without `view`, these are the functions of pg_catalog, whose rows never change. With it, they are the functions
-        that belong to extensions, whose schemas depend on the database.
+        that belong to extensions, whose schemas depend on the database, and those of the session's PostgreSQL version.
         """
-        for f in (f for f in self._listed(view) if bool(f.extension) == bool(view)):
+        for f in (f for f in self._listed(view) if bool(f.extension or f.listed_since) == bool(view)):
             yield {
                 "oid": f.oid,
                 "proname": f.name,
-                "pronamespace": member_namespace(view, f.extension) if view else PG_CATALOG_OID,
+                "pronamespace": member_namespace(view, f.extension)
+                if view and f.extension
+                else PG_CATALOG_OID,
                 "proowner": ROOT_ROLE_ID,
                 "prolang": INTERNAL,
                 "procost": 1.0,
@@ -531,7 +549,9 @@ def numbered_casts() -> Iterator[tuple[str, Row]]:
     objects, because pg_dump would otherwise dump the cast.
     """
     taken: set[int] = set()
-    for source, target, context, changes in sorted(_listed_casts()):
+    for source, target, context, changes in sorted(
+        _listed_casts(), key=lambda cast: (_cast_since(*cast[:2]), cast)
+    ):
         first = 1 + zlib.crc32(f"{source}::{target}".encode()) % _HASHED_OIDS.stop
         taken.add(oid := next(one for one in count(first) if one not in taken))
         row = {
@@ -547,7 +567,10 @@ def numbered_casts() -> Iterator[tuple[str, Row]]:
 
 def pg_cast(view: View) -> Iterator[Row]:
     unlisted = view.unlisted
-    return (row for extension, row in numbered_casts() if extension not in unlisted)
+    for extension, row in numbered_casts():
+        is_too_new = _cast_since(row["castsource"], row["casttarget"]) > view.info.postgres.major
+        if extension not in unlisted and not is_too_new:
+            yield row
 
 
 def pg_opclass(view: View) -> Iterator[Row]:

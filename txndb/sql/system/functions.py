@@ -32,7 +32,7 @@ from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type
 from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, session_of
-from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.extensions import available_extensions
@@ -500,6 +500,10 @@ _COUNTED: Final = words(
 def _of_session() -> Rows:
     f = CatalogFunction
     yield f("current_database", (), NAME, lambda context: context.info.database, reads_catalog=False)
+    yield from added(
+        16,
+        f("system_user", (), TEXT, lambda context: context.info.connection.system_user, reads_catalog=False),
+    )
     yield f("current_schema", (), NAME, _current_schema)
     yield f("current_schemas", (BOOL,), array_of(NAME), _current_schemas)
     yield f("version", (), TEXT, _version, reads_catalog=False)

@@ -171,7 +171,8 @@ def virtual_table(
     def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
         if per_session:
             return constant() + [pack(row) for row in make(View(catalog, info, relations))]
-        key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)
+        role_id = relation.schema != "pg_catalog" and info.role_id
+        key = ("pgcatalog", relation.oid, info.database_id, role_id, info.postgres.major)
         own_key = (key, info.search_path, info.parameters and info.parameters.show("timezone"))
         kept: Any = catalog.derived.get(key) or catalog.derived.get(own_key)
         if kept is None:

@@ -64,6 +64,8 @@ class Cast(msgspec.Struct, frozen=True):
     source: str | None = None
     needs: str | None = None
     volatility: Literal["i", "s"] = "i"
+    since_postgres: int = 0
+    """The PostgreSQL version that introduced the cast, if that is later than 15. Older nodes do not know it."""
 
 
 def int2_of(value: int) -> int:
@@ -115,6 +117,13 @@ def _float_to_int(check: Callable[[int], int], name: str) -> Convert:
 
 def _numeric_to_int(low: int, high: int, name: str) -> Convert:
     return lambda value: decimals.to_int(value, low, high, name)
+
+
+def _bytes_to_int(target: SqlType, value: bytes) -> int:
+    """Read a big-endian number. Only a value that has all of the type's bytes can be negative."""
+    if len(value) > target.length:
+        raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f"{target} out of range")
+    return int.from_bytes(value, signed=len(value) == target.length)
 
 
 def bool_text(value: bool) -> str:
@@ -184,9 +193,10 @@ def _declare(
     fn: Convert | None = None,
     source: str = "",
     needs: str = "",
+    since_postgres: int = 0,
 ) -> None:
     """Declare a cast from each of `sources` to each of `targets`."""
-    cast = Cast(fn, source or None, needs or None, "s" if needs else "i")
+    cast = Cast(fn, source or None, needs or None, "s" if needs else "i", since_postgres)
     for one, other in product(
         *(given if isinstance(given, tuple) else (given,) for given in (sources, targets))
     ):
@@ -210,6 +220,8 @@ for _type, _check in zip(_INTEGERS, (int2_of, int4_of, int8_of), strict=True):
     _assignment((t.FLOAT4, t.FLOAT8), _type, _float_to_int(_check, str(_type)))
     _assignment(t.NUMERIC, _type, _numeric_to_int(-(2**_bits), 2**_bits - 1, str(_type)))
     _explicit(t.JSONB, _type, jsonscalars.integer(str(_type), _bits))
+    _explicit(_type, t.BYTEA, partial(int.to_bytes, length=_type.length, signed=True), since_postgres=18)
+    _explicit(t.BYTEA, _type, partial(_bytes_to_int, _type), since_postgres=18)
 _implicit(t.FLOAT4, t.FLOAT8)
 _assignment(t.FLOAT8, t.FLOAT4, to_single)
 _assignment(t.FLOAT8, t.NUMERIC, decimals.from_float)
@@ -273,7 +285,7 @@ _assignment(t.JSONB, t.JSON)
 _explicit(t.JSONB, t.BOOL, jsonscalars.boolean)
 _explicit(t.JSONB, t.FLOAT4, jsonscalars.real)
 _explicit(t.JSONB, t.FLOAT8, jsonscalars.double)
-_explicit(t.JSONB, t.NUMERIC, jsonscalars.number("numeric"))
+_explicit(t.JSONB, t.NUMERIC, jsonscalars.number)
 _explicit(t.TEXT_ARRAY, t.HSTORE, hstore.of_array)
 _explicit(t.HSTORE, t.JSON, hstore.to_json)
 _explicit(t.HSTORE, t.JSONB, jsontext.canonical)
@@ -322,6 +334,8 @@ def find_cast(source: SqlType, target: SqlType, context: Coercion = Coercion.EXP
     convert = base.fn
     if base.needs:
         return Cast(lambda ctx, value: apply(convert(ctx, value)), None, base.needs, base.volatility)
+    if source.oid == t.JSONB.oid and target.oid == t.NUMERIC.oid:  # JSON's null becomes NULL.
+        return Cast(lambda value: None if (number := convert(value)) is None else apply(number))
     return Cast(lambda value: apply(convert(value)), None, None, base.volatility)
 
 
@@ -408,7 +422,7 @@ def _array_cast(source: SqlType, target: SqlType, context: Coercion) -> Cast | N
         return Cast(lambda value: _each(vector_to_array(value), convert), None, None, inner.volatility)
     if inner.needs:
         return Cast(lambda ctx, value: _each(value, lambda item: convert(ctx, item)), None, inner.needs, "s")
-    return Cast(lambda value: _each(value, convert), None, None, inner.volatility)
+    return Cast(lambda value: _each(value, convert), None, None, inner.volatility, inner.since_postgres)
 
 
 def _each(value: list[Datum], convert: Convert) -> list[Datum]:

@@ -15,6 +15,15 @@ def upper(value: str) -> str:
     return value.upper() if value.isascii() else _mapped(value, _upper)
 
 
+def casefold(value: str) -> str:
+    return value.lower() if value.isascii() else _mapped(value, _fold)
+
+
+def _fold(character: str) -> str:
+    folded = character.casefold()
+    return folded if len(folded) == 1 else _single(character, character.lower())
+
+
 def _lower(character: str) -> str:
     return character.lower()[0]
 

@@ -25,7 +25,7 @@ from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.json import pathtext as jsonpath
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.lettercase import lower
-from txndb.sql.types.numeric import decimals, money
+from txndb.sql.types.numeric import decimals, money, notation
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors, words
@@ -110,6 +110,8 @@ def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
         if len(text) < safe and text.isdigit() and text.isascii():
             return int(text)
         match = _INTEGER.match(text)
+        if match is None and not wraps:
+            match = _INTEGER.match(notation.plain_input(text))
         if match is None:
             invalid_syntax(name, text)
         # Twenty digits are already too many for an int64; int() itself refuses thousands of them.
@@ -510,7 +512,7 @@ FLOAT8: Final = Representation(
 NUMERIC: Final = Representation(
     ValueKind.DECIMAL,
     -1,
-    _plain(decimals.parse_numeric),
+    _plain(notation.parse_numeric),
     decimals.format_numeric,
     encode_numeric,
     decode_numeric,

@@ -310,9 +310,5 @@ def _changes_rows(st: BindContext, node: ast.Node) -> bool:
         return isinstance(node, ast.FieldSelect) and node.field == "*"
     name = node.name[-1]
     own = any(function.returns_set or function.aggregate for _, function in callable_functions(st, node))
-    return (
-        own
-        or node.over is not None
-        or fns.is_aggregate(name)
-        or fns.is_set_returning(st, name, len(node.args))
-    )
+    built_in = node.oid <= 0 and (fns.is_aggregate(name) or fns.is_set_returning(st, name, len(node.args)))
+    return own or built_in or node.over is not None

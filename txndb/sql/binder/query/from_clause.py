@@ -105,7 +105,7 @@ def _item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope
             return _table(binder, item.table, scope, partial(sampled, exprs, item))
         case ast.SubqueryRef():
             plan, names = binder.bind_query(item.query, lateral or scope.sibling())
-            alias = item.alias.name if item.alias else ""
+            alias = item.alias.name if item.alias else f"unnamed_subquery_{binder.st.new_col(BOOL, '').id}"
             _name_columns(scope, alias, names, plan.columns, item.alias)
             _resolve_derived(binder.st, item, scope)
             return plan

@@ -19,6 +19,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import type_node
 from txndb.sql.binder.scalar.domains import base_type, find_domain
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
@@ -94,6 +95,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
     found = find_cast(source, target, context)
     if found is None:
         raise _no_cast(source, target, context, position)
+    if found.since_postgres:
+        st.check_storable(f"a cast from {source} to {target}", Since.NEWER_EXPRESSIONS)
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
         st.resolver.note_constant(expr.position, target)
     return apply_cast(expr, target, found)

@@ -11,6 +11,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.scalar.coerce import coerce, common_type, resolve_type_name, type_display
@@ -24,6 +25,7 @@ from txndb.sql.binder.scalar.collations import (
 )
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.definitions import Node
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
@@ -129,6 +131,8 @@ def negative_literal(node: ast.Literal) -> Expr | None:
 
 def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> tuple[Expr, ...]:
     st.used_extension = found.extension or st.used_extension
+    if found.stored_since:
+        st.check_storable(f"function {found.name}", found.stored_since)
     pairs = zip(args, found.arg_types, strict=True)
     return tuple(
         coerce(st, arg, type_, Coercion.IMPLICIT) if arg.type.oid != type_.oid else arg
@@ -302,6 +306,8 @@ def make_function(
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFunction) -> Expr:
+    if found.stored_since:
+        st.check_storable(f"function {name}", found.stored_since)
     given = tuple(arg.type for arg in args)
     if name == "pg_collation_for":
         given = (given[0].with_collation(declared_collation(st, args[0])),)
@@ -341,6 +347,10 @@ _IDENTITY = CatalogFunction(
 def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
     """Bind a function that is written without parentheses, such as `current_timestamp`."""
     name = node.name
+    if name == "system_user" and node.pos and st.info.postgres.major >= 16:
+        if resolver := st.resolving(node):  # It must keep this meaning in sessions of every version.
+            resolver.values[node.pos] = Node("call", (name, Node("list")))
+        return make_function(st, name, [], ())
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
         role_id = st.info.session_role_id if name in ("session_user", "system_user") else st.info.role_id
         return Const(NAME, role_name(st.catalog, role_id))
@@ -413,6 +423,8 @@ def make_aggregate(
             order = (*order, *((arg if compares(arg.type) else prepared, False, False) for arg in coerced))
         coerced = (prepared,)
     result = found.result if found.result.is_collatable else found.result.with_collation(None)
+    if result.oid == RECORD.oid and name in ("min", "max", "any_value"):
+        result = args[0].type
     return Aggregate(result, name, coerced, found, node.distinct, condition, order, distinct_by_order)
 
 
@@ -459,19 +471,27 @@ def by_position(st: BindContext, call: ast.FunctionCall) -> ast.FunctionCall:
     """Turn `make_date(2024, day => 2, month => 1)` into `make_date(2024, 1, 2)`. An unknown name is 42883."""
     if not argument_names(call):
         return call
+    name = call.name[-1]
+    if name.startswith(("regexp_", "uuidv7")):  # Older nodes have these functions without the names.
+        st.check_storable(f"the argument names of {name}", Since.NEWER_EXPRESSIONS)
+    function = st.virtual.find_function(name, len(call.args))
+    for parameters in PARAMETERS.get(name, [] if function is None else [function.parameters]):
+        if (args := _in_order_of(parameters, call)) is not None:
+            return msgspec.structs.replace(call, args=args)
+    message = f"function {name} with these argument names does not exist"
+    raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=call.pos)
+
+
+def _in_order_of(parameters: str, call: ast.FunctionCall) -> tuple[ast.Expr, ...] | None:
+    """Return a call's arguments in the order of these parameters, or None if the names do not fit."""
     named = {arg.name: arg.value for arg in call.args if isinstance(arg, ast.NamedArg)}
     args = list(call.args[: -len(named)])
-    function = st.virtual.find_function(call.name[-1], len(call.args))
-    parameters = PARAMETERS.get(call.name[-1], "" if function is None else function.parameters)
     for parameter in parameters.split()[len(args) :]:
         name, _, default = parameter.partition("=")
         if not named or not (default or name in named):
             break
         args.append(named.pop(name, ast.Literal("string", default)))
-    if named:
-        message = f"function {call.name[-1]} with these argument names does not exist"
-        raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=call.pos)
-    return msgspec.structs.replace(call, args=tuple(args))
+    return None if named else tuple(args)
 
 
 def lockstep_calls(st: BindContext, call: ast.FunctionCall) -> list[ast.FunctionCall]:

@@ -10,6 +10,7 @@ Reference: PostgreSQL 15 documentation, 10.3 "Functions".
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
 from txndb.errors import ignoring_expected_errors
@@ -19,8 +20,9 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
 from txndb.sql.functions import resolve
-from txndb.sql.functions.lookup import not_unique
-from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS, NEWER_NAMES
+from txndb.sql.functions.definition import Builtin
+from txndb.sql.functions.lookup import not_unique, resolve_set
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import (
@@ -105,22 +107,21 @@ def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: 
     return Overload(function, tuple(declared[at].type_oid for at in places), places, False, rank)
 
 
-def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
-    """Return the argument types that the built-in function of this name would take, if there is one."""
+def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> Builtin | None:
+    """Return the built-in function of this name that fits, if there is one, with the argument types that it takes."""
     name = call.name[-1]
     found = st.virtual.find_function(name, len(actual))
     if found is not None:
-        return found.args
+        return found
     for row in FUNCTIONS.get(name, ()):
         if row.variadic == ANY and len(row.args) <= len(actual):  # it accepts any type, but never exactly
-            return row.args + (ANY.oid,) * (len(actual) - len(row.args))
+            return replace(row, arg_types=row.arg_types + (ANY,) * (len(actual) - len(row.args)))
     with ignoring_expected_errors():
         if name in SET_RETURNING:
-            return tuple(
-                arg.type.oid for arg in set_returning(st, name, [Const(t, None) for t in actual], 0)[0]
-            )
+            types = tuple(arg.type for arg in set_returning(st, name, [Const(t, None) for t in actual], 0)[0])
+            return replace(resolve_set(name, types), arg_types=types)
         resolve = builtin.resolve_aggregate if builtin.is_aggregate(name) else builtin.resolve_function
-        return tuple(type_.oid for type_ in resolve(name, actual).arg_types)
+        return resolve(name, actual)
     return None
 
 
@@ -144,14 +145,14 @@ def choose_overload(
     names = argument_names(call)
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
-    prefers_own = call.name[-1] in NEWER_NAMES or _is_not_installed(st, call.name[-1])
-    if prefers_own and (found := _best(call, candidates, actual, domains)):
-        return found
     may_be_built_in = len(call.name) == 1 or (
         call.name[-1] in FUNCTION_EXTENSIONS and may_name_built_in(st.naming, call.name)
     )
     if may_be_built_in and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
-        candidates.append(Overload(None, own, rank=_built_in_rank(st, call)))
+        yields = own.yields_to_users(st.info.postgres.major) or _is_not_installed(st, call.name[-1])
+        if yields and (found := _best(call, candidates, actual, domains)):
+            return found
+        candidates.append(Overload(None, own.args, rank=_built_in_rank(st, call)))
     return _best(call, candidates, actual, domains)
 
 

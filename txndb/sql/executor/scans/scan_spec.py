@@ -58,6 +58,7 @@ from txndb.sql.plan.expr import (
     Param,
     walk,
 )
+from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
@@ -287,6 +288,8 @@ class _Writer:
         arg_types = [a.type for a in expr.args]
         if expr.cast:
             if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
+                raise NotExpressible
+            if (cast := find_cast(arg_types[0], expr.type)) is not None and cast.since_postgres:
                 raise NotExpressible
             return ["cast", expr.type.oid, expr.type.typmod, *args]
         if expr.operator:

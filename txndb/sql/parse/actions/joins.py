@@ -6,8 +6,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row
@@ -94,11 +92,6 @@ def table_record(
 def table_query(
     ctx: ParseContext, pos: int, lateral: Token | None, query: ast.Query, alias: ast.Alias | None
 ) -> ast.FromItem:
-    if alias is None:
-        what = "VALUES" if isinstance(query.body, ast.Values) else "subquery"
-        example = "VALUES ..." if what == "VALUES" else "SELECT ..."
-        hint = f"For example, FROM ({example}) [AS] foo."
-        raise sql_error(SqlState.SYNTAX_ERROR, f"{what} in FROM must have an alias", hint=hint, position=pos)
     return ast.SubqueryRef(query, alias, lateral is not None, pos=pos)
 
 

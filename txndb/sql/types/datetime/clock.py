@@ -210,6 +210,10 @@ def at_zone(ctx: EvalContext, zone_name: str, value: int) -> int:
     return _moved(value, -_offset_today(zone_by_name(zone_name), ctx))
 
 
+def at_local(ctx: EvalContext, value: int) -> int:
+    return _moved(value, -_offset_today(ctx.zone, ctx))
+
+
 def at_offset(span: Interval, value: int) -> int:
     if span.months or span.days:
         raise sql_error(

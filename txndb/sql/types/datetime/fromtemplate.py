@@ -11,6 +11,8 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
+from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
+from txndb.sql.types.zones import Zone, zone_by_name
 
 _NUMBERS: Final = {
     **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},
@@ -47,6 +49,8 @@ The field is set to the 1-based position of the word that matched, so "March" gi
 _GREGORIAN: Final = re.compile(r"Y.*|MM|MON.*|RM|D+|W+")
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]+", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[0-9]+,[0-9]{3}")
+_OFFSET: Final = re.compile(r"([+ -]?)([0-9]{1,9})(?::([0-9]{1,9}))?")
+_LETTERS: Final = re.compile(r"[A-Za-z]{1,10}")
 _BLANKS: Final = re.compile(r"\s*", re.ASCII)
 _SEPARATOR: Final = re.compile(r"[\s!-/:-@\[-`{-~]", re.ASCII)
 
@@ -72,6 +76,7 @@ class TemplateFields:
         self._spare = 0
         """The number of blanks and separators skipped beyond those in the template."""
         self._west = False
+        self._zone: Zone | None = None
         pieces = pieces_of(template)
         self._pass_blanks()
         for piece, follows in zip(pieces, (*pieces[1:], None), strict=False):
@@ -121,17 +126,15 @@ class TemplateFields:
         self._patterns.add(name)
         if self._by_weeks and any(map(_GREGORIAN.fullmatch, self._patterns)):
             _refuse("invalid combination of date conventions")
-        if name in _WORDS:
+        if name in ("TZ", "OF"):
+            key = "TZH"
+            value = 0 if name == "TZ" and self._take_abbreviation() else self._offset_hours(name)
+        elif name in _WORDS:
             key = _WORDS[name][0]
             value = self._word(piece.field, _WORDS[name][1])
-        elif name in _NUMBERS:
+        else:
             key = _NUMBERS[name][0]
             value = self._number(piece, follows)
-        else:
-            raise sql_error(
-                SqlState.FEATURE_NOT_SUPPORTED,
-                f'formatting field "{piece.field}" is only supported in to_char',
-            )
         if self.fields.get(key, 0) not in (0, value):
             _refuse(f'conflicting values for "{piece.field}" field in formatting string')
         self.fields[key] = value
@@ -141,6 +144,27 @@ class TemplateFields:
     @property
     def _by_weeks(self) -> bool:
         return any(name[0] == "I" for name in self._patterns)
+
+    def _take_abbreviation(self) -> bool:
+        """Read the longest abbreviation of a time zone that the input continues with. Return whether there is one."""
+        letters = _LETTERS.match(self._text, self._at)
+        word = letters[0].lower() if letters else ""
+        while word and word not in ABBREVIATIONS and word not in CHANGING:
+            word = word[:-1]
+        if word:
+            self._zone = zone_by_name(word)
+            self._at += len(word)
+        return bool(word)
+
+    def _offset_hours(self, name: str) -> int:
+        """Read an offset such as +05:30. Return its hours, and record its sign and its minutes."""
+        found = _OFFSET.match(self._text, self._at)
+        if found is None:
+            _refuse(f'invalid value "{self._text[self._at : self._at + 20]}" for "{name}"')
+        self._west = found[1] == "-" if found[1] else self._spare > 0 and self._text[self._at - 1] == "-"
+        self._at = found.end()
+        self.fields["TZM"] = int(found[3] or 0)
+        return int(found[2])
 
     def _word(self, name: str, words: tuple[str, ...]) -> int:
         rest = self._text[self._at : self._at + 20]
@@ -252,7 +276,9 @@ class TemplateFields:
 
     def offset(self) -> int | None:
         """Return the offset in seconds east, if the text has one."""
-        if self._patterns.isdisjoint(("TZH", "TZM")):
+        if self._zone is not None:
+            return self._zone.offset_of_local(self.days() * DAY_US + self.time_us())
+        if self._patterns.isdisjoint(("TZH", "TZM", "TZ", "OF")):
             return None
         hours = self.fields.get("TZH", 0)
         minutes = self.fields.get("TZM", 0)

@@ -265,6 +265,7 @@ def extract_interval(field: str, span: Interval) -> Decimal | None:
         "year": years,
         "quarter": int(months / 3) + 1,
         "month": months,
+        "week": interval.split(span.days, 7)[0],
         "day": span.days,
         "hour": hours,
         "minute": minutes,
@@ -274,7 +275,7 @@ def extract_interval(field: str, span: Interval) -> Decimal | None:
         return Decimal(simple[unit])
     if unit in ("second", "milliseconds"):
         return _fraction(micros, 6 if unit == "second" else 3)
-    if unit in _EXTRACTED or unit == "week":
+    if unit in _EXTRACTED:
         _unsupported(field, "interval")
     _unrecognized(field, "interval")
 
@@ -377,6 +378,14 @@ def timestamptz_at_offset(span: Interval, stamp_us: int) -> int:
 
 def timestamp_at_offset(span: Interval, local_us: int) -> int:
     return local_us if calendar.is_infinite(local_us) else calendar.from_zone(local_us, _interval_zone(span))
+
+
+def add_in_zone(stamp_us: int, span: Interval, zone_name: str) -> int:
+    return interval.add_to_timestamptz(stamp_us, span, zone_by_name(zone_name))
+
+
+def subtract_in_zone(stamp_us: int, span: Interval, zone_name: str) -> int:
+    return add_in_zone(stamp_us, interval.negate(span), zone_name)
 
 
 def make_date(year: int, month: int, day: int) -> int:

@@ -420,25 +420,35 @@ def _assigned(value: Any, steps: list[str], new: Any, position: int = 1) -> Any:
     return made
 
 
-def strip_nulls(text: str) -> str:
-    """jsonb_strip_nulls: objects lose their fields that are null."""
-    return dump(_without_nulls(load(text)))
+def strip_nulls(text: str, in_arrays: bool = False) -> str:
+    """jsonb_strip_nulls: objects lose their fields that are null, and with `in_arrays` so do arrays."""
+    return dump(_without_nulls(load(text), in_arrays))
 
 
-def _without_nulls(value: Any) -> Any:
+def _without_nulls(value: Any, in_arrays: bool) -> Any:
     if type(value) is dict:
-        return {key: _without_nulls(inner) for key, inner in paced(value.items()) if inner is not None}
-    return [_without_nulls(inner) for inner in paced(value, 3 * PART_BYTES)] if type(value) is list else value
+        return {
+            key: _without_nulls(inner, in_arrays) for key, inner in paced(value.items()) if inner is not None
+        }
+    if type(value) is not list:
+        return value
+    kept = (inner for inner in paced(value, 3 * PART_BYTES) if inner is not None or not in_arrays)
+    return [_without_nulls(inner, in_arrays) for inner in kept]
 
 
-def strip_json_nulls(text: str) -> str:
+def strip_json_nulls(text: str, in_arrays: bool = False) -> str:
     """Implement json_strip_nulls. The result has no white space between tokens."""
     kind = opening(text)
     if kind == "{":
         kept = ((key, value) for key, value in members(text) if value != "null")
-        return "{" + joined(",", (f"{dump(key)}:{strip_json_nulls(value)}" for key, value in kept)) + "}"
+        return (
+            "{"
+            + joined(",", (f"{dump(key)}:{strip_json_nulls(value, in_arrays)}" for key, value in kept))
+            + "}"
+        )
     if kind == "[":
-        return "[" + joined(",", map(strip_json_nulls, items(text))) + "]"
+        kept_items = (item for item in items(text) if item != "null" or not in_arrays)
+        return "[" + joined(",", (strip_json_nulls(item, in_arrays) for item in kept_items)) + "]"
     return text.strip(" \t\n\r")
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from decimal import Context, Decimal
+from itertools import takewhile
 from math import isfinite
 from typing import Final, NamedTuple
 
@@ -286,13 +287,31 @@ def ordinal(number: int, suffix: str) -> str:
     return {"TH": ending.upper(), "th": ending}.get(suffix, "")
 
 
+def _from_roman(text: str, parsed: _Template) -> Decimal:
+    """Read a Roman numeral in its standard form, which is the one that `to_char` writes."""
+    if parsed.marks - {"RN", "text", "digit"}:
+        raise sql_error(SqlState.SYNTAX_ERROR, '"RN" is incompatible with other formats')
+    before = takewhile(lambda piece: piece[0] == "text", parsed.pieces)
+    start = sum(len(literal) for _, literal in before)
+    numeral = "".join(takewhile("MDCLXVI".__contains__, text[start:].lstrip()[:_ROMAN_WIDTH].upper()))
+    rest = numeral
+    value = 0
+    for size, letters in _ROMAN:
+        while rest.startswith(letters):
+            rest = rest.removeprefix(letters)
+            value += size
+    if _roman(Decimal(value), fill=False, lower=False) != numeral:
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, "invalid Roman numeral")
+    return Decimal(value)
+
+
 def to_number(text: str, template: str) -> Decimal | None:
     """Implement to_number. The template says which characters may be digits, and reading stops where the text ends."""
     if not template:
         return None
     parsed = _parse(template)
     if "RN" in parsed.marks:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, '"RN" not supported for input')
+        return _from_roman(text, parsed)
     reader = _Reader(text, parsed)
     for kind, literal in parsed.pieces:
         if reader.at >= len(text):

@@ -1,0 +1,85 @@
+"""The functions that came after PostgreSQL 15 change no call of a user's function, and wait for the cluster version."""
+
+from contextlib import closing
+
+import pytest
+
+import txndb
+from tests.support.sql.harness import Database, outcome, run_async
+from txndb.releases.versions import Since
+
+
+@pytest.fixture
+def connection():
+    with closing(txndb.connect(":memory:", autocommit=True)) as connection:
+        yield connection
+
+
+def row(connection, query):
+    return connection.execute(query).fetchone()
+
+
+@pytest.mark.parametrize(
+    ("signature", "call"),
+    [
+        ("to_bin(bigint)", "to_bin(5)"),
+        ("random(numeric, numeric)", "random(1, 2)"),
+        ("reverse(bytea)", "reverse('a'::bytea)"),
+        ("int4(bytea)", "int4('a'::bytea)"),
+        ("any_value(int)", "any_value(1)"),
+        ("pg_input_is_valid(text, text)", "pg_input_is_valid('1', 'int')"),
+        (
+            "generate_series(date, date, interval, text)",
+            "generate_series(current_date, current_date, '1 d', 'UTC')",
+        ),
+    ],
+)
+def test_users_function_takes_precedence_over_a_newer_builtin(connection, signature, call):
+    connection.execute(f"CREATE FUNCTION {signature} RETURNS text RETURN 'mine'")
+    connection.execute(f"CREATE TABLE t (k int); CREATE VIEW v AS SELECT k, {call} AS made FROM t")
+    assert row(connection, f"SELECT {call}") == ("mine",)
+    assert row(connection, "INSERT INTO v VALUES (1) RETURNING made") == ("mine",)
+
+
+def test_older_overload_keeps_its_precedence(connection):
+    connection.execute("CREATE FUNCTION reverse(text) RETURNS text RETURN 'mine'")
+    assert row(connection, "SELECT reverse('ab')") == ("ba",)
+
+
+def test_catalog_of_version_15_lacks_the_newer_builtins(connection):
+    assert row(connection, "SELECT count(*) FROM pg_proc WHERE proname IN ('any_value', 'random')") == (1,)
+    assert row(connection, "SELECT 'random'::regproc::text, to_regproc('crc32')") == ("random", None)
+    assert row(connection, "SELECT count(*) FROM pg_cast WHERE castsource = 'bytea'::regtype") == (0,)
+
+
+def test_system_user_is_the_session_user_without_the_setting(connection):
+    connection.execute('CREATE TABLE t ("system_user" int CHECK ("system_user" > 0))')
+    assert row(connection, "SELECT system_user = session_user") == (True,)
+    definition = "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 't'::regclass"
+    assert row(connection, definition) == ('CHECK (("system_user" > 0))',)
+
+
+GATED_QUERIES = (
+    "SELECT to_bin(1)",
+    "SELECT any_value(1)",
+    "SELECT 1::bytea",
+    "SELECT pg_input_is_valid('1', 'int')",
+    "SELECT regexp_like(string => 'a', pattern => 'a')",
+)
+
+
+def test_definitions_cannot_use_newer_expressions_until_the_cluster_is_upgraded():
+    async def run():
+        database = Database(version=Since.NEWER_EXPRESSIONS - 1)
+        session = await database.session()
+        assert (await outcome(session, "CREATE TABLE t (k uuid DEFAULT uuidv7())")).error == ""
+        body = "CREATE OR REPLACE PROCEDURE p() BEGIN ATOMIC {}; END"
+        for query in GATED_QUERIES:
+            assert (await outcome(session, query)).error == ""
+            refused = await outcome(session, body.format(query))
+            assert refused.error == "0A000" and "before all members" in refused.message, query
+        await database.upgrade(Since.NEWER_EXPRESSIONS)
+        for query in GATED_QUERIES:
+            assert (await outcome(session, body.format(query))).error == ""
+
+    run_async(run())
