@@ -15,6 +15,7 @@ from txndb.resources.limits import CEILINGS, NodeLimits
 from txndb.server.metrics import BY_SUBJECT
 from txndb.shell.cli import main
 from txndb.sql.catalog.parameters import SETTINGS, STORAGE_PARAMETERS
+from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.virtual import INTERNAL
 from txndb.sql.catalog.without_effect import declarations, is_setting_without_effect
 from txndb.sql.functions import registry
@@ -294,7 +295,10 @@ def metrics():
 
 def system_tables():
     virtual = LeaseWorld().node(1).sql.services.virtual
-    tables = sorted([*virtual.tables(), *virtual.tables(internal=True)], key=lambda relation: relation.name)
+    tables = sorted(
+        [*virtual.tables(POSTGRES_15), *virtual.tables(POSTGRES_15, internal=True)],
+        key=lambda relation: relation.name,
+    )
     own = [
         (
             code(relation.name),

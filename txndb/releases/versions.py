@@ -183,3 +183,5 @@ class Since:
     """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
     NEWER_EXPRESSIONS: Final = 16
     """Stored definitions may use the functions, casts and query syntax that came with PostgreSQL 16 to 18."""
+    POSTGRES_18_OBJECTS: Final = 16
+    """Descriptors may have the properties that PostgreSQL 16 to 18 added (`ddl.newer_properties`)."""

@@ -59,6 +59,11 @@ class Database:
         await self.start()
         return await self.kv.new_session(user, database)
 
+    async def postgres18_session(self, user: str = "root") -> Session:
+        """Return a new session that behaves as PostgreSQL 18."""
+        await self.start()
+        return await self.kv.new_session(user, "defaultdb", {"txndb.compatibility": "postgres18"})
+
     async def older_transaction(self) -> Session:
         """Return a new session with an open transaction, which wins lock conflicts against transactions begun later.
 

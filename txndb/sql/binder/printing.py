@@ -69,7 +69,11 @@ class SqlRestorer(Restorer):
             hidden = any(
                 catalog.name_taken(here, s.id, name) or catalog.type(here, name, s.id) for s in earlier
             )
-            hidden |= name in self.cte_names or is_type_name(name) or bool(virtual.find("pg_catalog", name))
+            hidden |= (
+                name in self.cte_names
+                or is_type_name(name)
+                or bool(virtual.find("pg_catalog", name, self._context.info.postgres))
+            )
         return (schema, name) if hidden else (name,)
 
     def _visible_functions(self, name: str) -> list[FunctionDesc]:

@@ -21,6 +21,7 @@ from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, Reference, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import member_relation, schemas_before
+from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
@@ -394,7 +395,8 @@ class BindContext:
         """Find a table, view or sequence. pg_catalog is searched before the search path."""
         found = cast(Relation, self.catalog.by_id(name.oid)) if name.oid else self.search_relation(name)
         if isinstance(found, VirtualTable):
-            stored = node("name", list_node((found.schema, found.name)), False)
+            version = () if found.postgres in (None, POSTGRES_15) else (self.info.postgres.major,)
+            stored = node("name", list_node((found.schema, found.name)), False, *version)
         else:
             stored = node("relation", found.id, name.only)
             self.relations[found.id] = None
@@ -411,8 +413,9 @@ class BindContext:
         # The query of CREATE TABLE AS must not find the table that it is filling.
         if isinstance(filled, TableDesc) and name.parts == (filled.name,):
             path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
+        postgres = BY_MAJOR[name.postgres_major] if name.postgres_major else self.info.postgres
         for schema in path if name.schema is not None else ("pg_catalog", *path):
-            if (virtual := self.virtual.find(schema, name.name)) is not None:
+            if (virtual := self.virtual.find(schema, name.name, postgres)) is not None:
                 return virtual
             found = self.catalog.schema(schema, self.info.database_id)
             if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
@@ -424,7 +427,7 @@ class BindContext:
                         position=name.pos,
                     )
                 return relation
-        if (member := member_relation(self.naming, name.parts)) is not None:
+        if (member := member_relation(self.naming, name.parts, postgres)) is not None:
             return member
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{name}" does not exist', position=name.pos)
 

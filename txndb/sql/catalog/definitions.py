@@ -5,6 +5,7 @@ A definition is a tree of `Node`s in which every name is resolved. `binder.defin
 (`binder.definitions.tree_format`). These refer to the catalog:
 
     relation(id, only)                  a table, view or sequence
+    name(parts, only, version)          a system relation, in its form in that version of PostgreSQL, or else in 15
     column(range, owner, position, slot)  a column of a FROM item. `owner` is the id of its relation or composite type,
                                         or 0 for the table that holds the definition
     field(base, owner, position)        an attribute of a composite value

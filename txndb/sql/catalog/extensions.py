@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
+from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
@@ -61,9 +62,11 @@ def names_member_type(context: CatalogContext, parts: Sequence[str]) -> bool:
     return len(parts) > 1 and extension is not None and parts[-2] == extension_schema(context, extension)
 
 
-def member_relation(context: CatalogContext, parts: Sequence[str]) -> VirtualTable | None:
+def member_relation(
+    context: CatalogContext, parts: Sequence[str], postgres: PostgresVersion
+) -> VirtualTable | None:
     """Return the installed extension's view that a name refers to. Call this if no user relation has the name."""
-    found = context.virtual.find_member(parts[-1])
+    found = context.virtual.find_member(parts[-1], postgres)
     schema = found and extension_schema(context, found.extension, "")
     return found if schema and (len(parts) == 1 or parts[-2] in (schema, "pg_catalog")) else None
 

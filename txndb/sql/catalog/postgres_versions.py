@@ -30,3 +30,4 @@ POSTGRES_18: Final = PostgresVersion(
 )
 POSTGRES_VERSIONS: Final = {"postgres15": POSTGRES_15, "postgres18": POSTGRES_18}
 """The versions, by their value of the setting."""
+BY_MAJOR: Final = {version.major: version for version in POSTGRES_VERSIONS.values()}

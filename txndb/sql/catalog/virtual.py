@@ -30,7 +30,7 @@ from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.planner_settings import PlannerSettings
-from txndb.sql.catalog.postgres_versions import POSTGRES_15, PostgresVersion
+from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource
@@ -325,6 +325,8 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """The extension that must be installed for the table to exist."""
     checks_privileges: bool = False
     """Whether `rows` hides what the user may not see, so that everyone may read this txndb-specific table."""
+    postgres: PostgresVersion | None = None
+    """The version whose form of the relation this is, or None if all versions have the same."""
 
     @property
     def is_public(self) -> bool:
@@ -415,7 +417,7 @@ class VirtualSchemas:
         functions: Sequence[CatalogFunction] = (),
         names: NameSource | None = None,
     ) -> None:
-        self._tables: dict[tuple[str, str], VirtualTable] = {}
+        self._tables: dict[tuple[str, str, int], VirtualTable] = {}
         self._functions: dict[tuple[str, int], CatalogFunction] = {}
         self.names = names
         for table in tables:
@@ -431,24 +433,29 @@ class VirtualSchemas:
         return self._functions.get((name, arg_count))
 
     def register(self, table: VirtualTable) -> None:
-        self._tables[table.schema, table.name] = table
+        for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):
+            self._tables[table.schema, table.name, major] = table
 
-    def find(self, schema: str, name: str) -> VirtualTable | None:
+    def find(self, schema: str, name: str, postgres: PostgresVersion) -> VirtualTable | None:
         """Return the virtual table with this schema and name, or None. Tables of extensions are found by `find_member`
         instead.
         """
-        found = self._tables.get((schema, name))
+        found = self._tables.get((schema, name, postgres.major))
         return None if found is None or found.extension else found
 
-    def find_member(self, name: str) -> VirtualTable | None:
+    def find_member(self, name: str, postgres: PostgresVersion) -> VirtualTable | None:
         """Return the virtual table of this name that an extension provides, or None. See
         `extensions.member_relation`.
         """
-        found = self._tables.get(("pg_catalog", name))
+        found = self._tables.get(("pg_catalog", name, postgres.major))
         return found if found is not None and found.extension else None
 
-    def tables(self, *, internal: bool = False) -> list[VirtualTable]:
+    def tables(self, postgres: PostgresVersion, *, internal: bool = False) -> list[VirtualTable]:
         """Return the virtual tables outside `txndb_internal`, or with `internal` those in it, in order of
         registration.
         """
-        return [table for table in self._tables.values() if (table.schema == INTERNAL) == internal]
+        return [
+            table
+            for (schema, _, major), table in self._tables.items()
+            if major == postgres.major and (schema == INTERNAL) == internal
+        ]

@@ -155,7 +155,7 @@ def _targets(
 def _named_table(session: Session, catalog: Catalog, name: ast.Name, verb: str) -> TableDesc | None:
     """Return the named table. Another kind of relation is skipped with a warning, and a system catalog silently."""
     info = session.context.info
-    if session.services.virtual.find(name.schema or "pg_catalog", name.name) and (
+    if session.services.virtual.find(name.schema or "pg_catalog", name.name, info.postgres) and (
         name.schema or not catalog.relation(*place_of(catalog, info, name))
     ):
         return None

@@ -117,7 +117,7 @@ class DdlContext:
         return table_of(self.catalog, table.id)
 
     def refuse_system_relation(self, name: ast.Name) -> None:
-        if self.virtual.find(name.schema or "pg_catalog", name.name) is not None:
+        if self.virtual.find(name.schema or "pg_catalog", name.name, self.info.postgres) is not None:
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied: "{name.name}" is a system catalog'
             )

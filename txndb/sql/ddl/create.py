@@ -396,7 +396,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     """Return the source of LIKE: a table, or the columns of a view or system relation described as a table."""
     columns: tuple[ColumnDesc, ...] | None = None
     found = c.relation(name)
-    virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
+    virtual = c.virtual.find(name.schema or "pg_catalog", name.name, c.info.postgres)
     if found is not None:
         c.acl_checker.must_have(found, SELECT)
     if isinstance(found, ViewDesc):

@@ -38,6 +38,7 @@ from txndb.sql.ddl.composites import alter_composite, create_composite, sync_com
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.lookup import must_own_named
+from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
@@ -207,6 +208,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_colocated_tables(c, before)
     check_reference_tables(c, before)
     collations.record_collation_versions(c, before)
+    check_newer_properties(c, before)
     store_changes(c, before)
 
 

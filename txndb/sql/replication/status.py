@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState, SlotUse
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS
 from txndb.sql.catalog.slots import Slot, read_slots
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import (
@@ -115,8 +117,8 @@ def slot_tables(kv: KV, virtual: VirtualSchemas) -> Iterator[VirtualTable]:
         "pg_stat_replication_slots": _slot_row,
         "pg_stat_replication": _sender_row,
     }
-    for name, make_row in makers.items():
-        table = virtual.find("pg_catalog", name)
+    for (name, make_row), postgres in product(makers.items(), POSTGRES_VERSIONS.values()):
+        table = virtual.find("pg_catalog", name, postgres)
         assert table is not None
         yield replace(table, rows=partial(_rows, kv, table.columns, make_row), may_wait=True)
 

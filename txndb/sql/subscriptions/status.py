@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
@@ -11,6 +12,7 @@ from msgspec.structs import asdict, replace
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import SubscriptionDesc
+from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, SessionInfo, VirtualColumn, VirtualSchemas, VirtualTable
 from txndb.sql.subscriptions.state import JobState, Member, Progress, Report
@@ -122,12 +124,15 @@ _MakeRows = Callable[[SubscriptionStatus, SessionInfo], _Rows]
 def subscription_tables(kv: KV, virtual: VirtualSchemas) -> Iterator[VirtualTable]:
     """Return the system tables that show the jobs' state, which replace the empty ones in `virtual`."""
     columns = tuple(VirtualColumn(name, sql_type.oid) for name, sql_type in _INTERNAL_COLUMNS.items())
-    for table, make_rows in (
-        (VirtualTable("subscriptions", INTERNAL, columns, lambda *_: ()), _internal_rows),
-        (virtual.find("pg_catalog", "pg_subscription_rel"), _member_rows),
-        (virtual.find("pg_catalog", "pg_stat_subscription"), _statistics_rows),
-        (virtual.find("pg_catalog", "pg_stat_subscription_stats"), _statistics_rows),
-    ):
+    internal = VirtualTable("subscriptions", INTERNAL, columns, lambda *_: ())
+    yield replace(internal, rows=partial(_rows, kv, internal, _internal_rows), may_wait=True)
+    makers: dict[str, _MakeRows] = {
+        "pg_subscription_rel": _member_rows,
+        "pg_stat_subscription": _statistics_rows,
+        "pg_stat_subscription_stats": _statistics_rows,
+    }
+    for (name, make_rows), postgres in product(makers.items(), POSTGRES_VERSIONS.values()):
+        table = virtual.find("pg_catalog", name, postgres)
         assert table is not None
         yield replace(table, rows=partial(_rows, kv, table, make_rows), may_wait=True)
 

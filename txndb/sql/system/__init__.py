@@ -1,8 +1,8 @@
-"""pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL 15 does.
+"""pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL does.
 
 Clients (psql, drivers, ORMs) query these relations to learn which objects exist. Every system relation of PostgreSQL 15
-is here with its columns. The relations that describe unsupported features are empty, as are those in
-`without_effect.toml`.
+and 18 is here with its columns (see `relations`). The relations that describe unsupported features are empty, as are
+those in `without_effect.toml`.
 
 Rows come from the statement's catalog, the session and the node's statistics. Only the size functions read storage. The
 planner finds the tables and functions in a registry, which `system_schemas` creates once for each node.
@@ -16,12 +16,13 @@ Reference: PostgreSQL 15 documentation, chapters 37 and 54.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
@@ -147,14 +148,24 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         "pg_depend": partial(dependencies.pg_depend, builtins),
         "pg_type": builtins.pg_type,
     }
-    relations = read_relations()
+    tables = [table for version in POSTGRES_VERSIONS.values() for table in _tables(version, makers, builtins)]
+    functions += function_functions(builtins)
+    return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)
+
+
+def _tables(
+    postgres: PostgresVersion, makers: dict[str, Maker], builtins: Builtins
+) -> Iterator[VirtualTable]:
+    """Yield the system relations of one version of PostgreSQL."""
+    relations = read_relations(postgres.major)
     constant_rows: dict[str, Callable[[], Iterable[Row]]] = {
-        "pg_attribute": partial(objects.system_attributes, [one for one in relations if not one.extension]),
-        "pg_collation": collations.built_in_collations,
+        "pg_attribute": partial(
+            objects.system_attributes, [one for one in relations if not one.extension], postgres
+        ),
+        "pg_collation": partial(collations.built_in_collations, postgres),
         "pg_proc": builtins.pg_proc,
         "pg_type": partial(builtins.built_in_types, relations),
     }
-    tables = []
     for relation in relations:
         maker = makers.get(relation.name)
         if maker is not None and relation.schema == "information_schema":
@@ -164,9 +175,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         of_sequences = relation.name == "pg_sequences"
         may_wait = any(hasattr(module, relation.name) for module in _WAITING)
         per_session = of_cluster or may_wait or relation.name in _OF_SESSION
-        table = virtual_table(relation, relations, maker, per_session=per_session, built_in=built_in)
+        table = virtual_table(relation, postgres, maker, per_session=per_session, built_in=built_in)
         if relation.name == "pg_class":
             table = replace(table, rows=table_statistics.with_sizes(relation, table.rows))
-        tables.append(replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait))
-    functions += function_functions(builtins)
-    return tables, list(map(routines.with_user_functions, functions)), BuiltinNames(builtins)
+        yield replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait)

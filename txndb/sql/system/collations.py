@@ -8,6 +8,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, DatabaseDesc
 from txndb.sql.catalog.names import CatalogNames, collation_name
+from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, Types, with_types
 from txndb.sql.system.lookup import rows_by
@@ -25,7 +26,7 @@ def all_collations(view: View) -> Iterator[tuple[str, str]]:
     )
 
 
-def built_in_collations() -> Iterator[Row]:
+def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
     for one in built_in_by_oid().values():
         yield _row(one) | {"collname": one.name, "collnamespace": PG_CATALOG_OID, "collowner": ROOT_ROLE_ID}
 
@@ -66,7 +67,8 @@ def _actual_version(context: CatalogContext, oid: int) -> str | None:
     row = rows_by(context, "pg_collation").get(oid)
     if row is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"collation with OID {oid} does not exist")
-    return icu.collator(row["colliculocale"]).version if row["colliculocale"] else None
+    locale = row.get("colliculocale") or row.get("colllocale")
+    return icu.collator(locale).version if row["collprovider"] == "i" else None
 
 
 def _database_version(context: CatalogContext, oid: int) -> str | None:

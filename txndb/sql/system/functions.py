@@ -114,7 +114,7 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
     found: Any = catalog.derived.get(key)
     if found is None:
         names = {s.id: s.name for s in catalog.schemas(database_id)}
-        found = {t.oid: (t.schema, t.name) for t in context.virtual.tables()}
+        found = {t.oid: (t.schema, t.name) for t in context.virtual.tables(context.info.postgres)}
         for table in catalog.tables(database_id):
             schema = names.get(table.schema_id, "")
             found[table.id] = (schema, table.name)
@@ -148,7 +148,7 @@ def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
 
 
 def _exists(context: CatalogContext, schema: str, name: str) -> bool:
-    if context.virtual.find(schema, name) is not None:
+    if context.virtual.find(schema, name, context.info.postgres) is not None:
         return True
     found = context.catalog.schema(schema, context.info.database_id)
     return found is not None and context.catalog.name_taken(context.info.database_id, found.id, name)

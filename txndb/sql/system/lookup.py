@@ -21,10 +21,10 @@ def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Ro
     The result is cached with the catalog version, so callers must not use columns whose values depend on anything else,
     such as session settings.
     """
-    cache_key = ("pgcatalog rows", context.info.database_id, relation, key)
+    cache_key = ("pgcatalog rows", context.info.database_id, context.info.postgres.major, relation, key)
     found: Any = context.catalog.derived.get(cache_key)
     if found is None:
-        table = context.virtual.find("pg_catalog", relation)
+        table = context.virtual.find("pg_catalog", relation, context.info.postgres)
         assert table is not None
         names = [column.name for column in table.columns]
         rows = (dict(zip(names, row, strict=True)) for row in table.rows(context.catalog, context.info))

@@ -49,6 +49,7 @@ from txndb.sql.catalog.inheritance import (
     visible_columns,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
+from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.tablespaces import tablespace_oid
@@ -259,12 +260,18 @@ def collation_of(catalog: Catalog, column: ColumnDesc) -> int:
     return recorded_collation(catalog, column) or type_facts(column.type_oid).collation
 
 
-def system_attributes(relations: Iterable[SystemRelation]) -> Iterator[Row]:
+def system_attributes(relations: Iterable[SystemRelation], postgres: PostgresVersion) -> Iterator[Row]:
     """List the columns of system relations."""
     for relation in relations:
         for number, found in enumerate(relation.columns, 1):
             row = _attribute(found.type_oid, relation.oid, found.name, number, found.type_oid, -1)
-            yield {**row, "attnotnull": found.not_null}
+            yield _with_statistics_target({**row, "attnotnull": found.not_null}, postgres)
+
+
+def _with_statistics_target(row: Row, postgres: PostgresVersion) -> Row:
+    """Since PostgreSQL 17, the statistics target of a column is NULL unless one is set."""
+    is_unset = row["attstattarget"] < 0 or row.get("attisdropped")
+    return {**row, "attstattarget": None} if postgres.major >= 17 and is_unset else row
 
 
 def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterator[Row]:
@@ -295,7 +302,11 @@ def pg_attribute(view: View) -> Iterator[Row]:
 
     The columns of the other system relations never change, and come from `system_attributes`.
     """
-    yield from system_attributes(one for one in view.relations if one.extension)
+    yield from system_attributes((one for one in view.relations if one.extension), view.postgres)
+    yield from (_with_statistics_target(row, view.postgres) for row in _stored_attributes(view))
+
+
+def _stored_attributes(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for column in visible_columns(table).values():
             yield {
@@ -528,6 +539,7 @@ def pg_constraint(view: View) -> Iterator[Row]:
             "connamespace": domain.schema_id,
             "contype": "c",
             "contypid": domain.oid,
+            "conenforced": True,
             "convalidated": check.valid,
             "conislocal": True,
             "conbin": handle("CHECK", domain.id, domain.checks.index(check)),
@@ -539,6 +551,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         shared = {
             "connamespace": table.schema_id,
+            "conenforced": True,
             "convalidated": True,
             "conrelid": table.id,
             "conislocal": True,

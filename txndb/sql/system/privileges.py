@@ -138,7 +138,9 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     if kind == "database" or names.name_of(of_names, oid) is None:
         return None
     if of_names == "regclass":
-        return SELECT * any(table.oid == oid and table.is_public for table in context.virtual.tables())
+        return SELECT * any(
+            table.oid == oid and table.is_public for table in context.virtual.tables(context.info.postgres)
+        )
     return EXECUTE if kind == "function" else USAGE
 
 

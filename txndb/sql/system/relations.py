@@ -4,29 +4,34 @@
 (`maker`) yields mappings with only the meaningful columns. The others are NULL, or the type's zero value (0, false, '')
 in a NOT NULL column.
 
-Invariants: a mapping names only columns that the relation has, which is checked when the row is built. Rows that depend
-only on the catalog are built once per catalog version and database; outside pg_catalog, once per role.
+Those are the relations of PostgreSQL 15. `relations18.tables` has what differs in 18. Each relation has one virtual
+table for each version. A session uses those of its own version, and a stored definition those that it was created with.
+
+Invariants: a mapping names only columns that the relation has in some version, which is checked when the row is built.
+Rows that depend only on the catalog are built once per catalog version and database; outside pg_catalog, once per
+role.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.extensions import unlisted_extensions
+from txndb.sql.catalog.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.types.core import OID, SqlType, all_types, type_by_oid
 
-_DATA: Final = Path(__file__).with_name("relations.tables")
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
 _TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
@@ -49,6 +54,8 @@ class Relation(msgspec.Struct, frozen=True):
     oid: int
     columns: tuple[VirtualColumn, ...]
     extension: str = ""
+    other_names: tuple[tuple[str, str | None], ...] = ()
+    """The columns that only other versions have. Each comes with its name in this version, or None if it has none."""
 
 
 class View(msgspec.Struct, frozen=True, eq=False):
@@ -60,6 +67,8 @@ class View(msgspec.Struct, frozen=True, eq=False):
     catalog: Catalog
     info: SessionInfo
     defined: tuple[Relation, ...]
+    postgres: PostgresVersion = POSTGRES_15
+    """The version whose rows are wanted. It differs from the session's inside a view that another session created."""
     settings_used: set[str] = msgspec.field(default_factory=set)
 
     @property
@@ -92,22 +101,70 @@ Row = Mapping[str, Datum]
 Maker = Callable[[View], Iterable[Row]]
 
 
-@lru_cache(maxsize=1)
-def read_relations() -> tuple[Relation, ...]:
-    """Read the definitions of all system relations from the file `relations.tables`."""
+def read_relations(major: int = POSTGRES_15.major) -> tuple[Relation, ...]:
+    """Return the definitions of the system relations of a version of PostgreSQL. Those of extensions come last."""
+    return _read_all_relations()[major]
+
+
+@cache
+def _read_all_relations() -> dict[int, tuple[Relation, ...]]:
     types = {t.name: t.oid for t in all_types()}
-    found: list[Relation] = []
-    head: list[str] = []
-    for line in _DATA.read_text("utf-8").splitlines():
-        if line.startswith("#"):
-            continue
-        if not line.startswith(" "):
-            head = line.split()
-            continue
-        schema, name = head[0].split(".")
-        columns = tuple(_column(word, types) for word in line.split())
-        found.append(Relation(schema, name, head[1], int(head[2]), columns, *head[3:]))
-    return tuple(found)
+    older = {head[0]: _relation(head, words, types) for head, words in _entries("relations.tables")}
+    newer = dict(older)
+    for head, words in _entries("relations18.tables"):
+        name = head[0]
+        if name in older:
+            older[name], newer[name] = _both_forms(older[name], words, types)
+        else:
+            newer[name] = _relation(head, words, types)
+    return {
+        POSTGRES_15.major: tuple(older.values()),
+        POSTGRES_18.major: tuple(sorted(newer.values(), key=lambda relation: bool(relation.extension))),
+    }
+
+
+def _entries(file_name: str) -> Iterator[tuple[list[str], list[str]]]:
+    """Yield the words of each relation's two lines in a file."""
+    lines = Path(__file__).with_name(file_name).read_text("utf-8").splitlines()
+    words = [line.split() for line in lines if not line.startswith("#")]
+    return zip(words[::2], words[1::2], strict=True)
+
+
+def _relation(head: list[str], words: list[str], types: Mapping[str, int]) -> Relation:
+    schema, name = head[0].split(".")
+    columns = tuple(_column(word, types) for word in words)
+    return Relation(schema, name, head[1], int(head[2]), columns, extension="".join(head[3:]))
+
+
+def _both_forms(older: Relation, changes: list[str], types: Mapping[str, int]) -> tuple[Relation, Relation]:
+    """Apply a line of `relations18.tables`. Return the older and the newer form, which know each other's names."""
+    columns = list(older.columns)
+    new_names: dict[str, str] = {}
+    place: int | None = None
+    for change in changes:
+        names = [column.name for column in columns]
+        if change.startswith("@"):
+            place = names.index(change[1:]) + 1 if change[1:] else 0
+        elif change.startswith("+"):
+            place = len(columns) if place is None else place
+            columns.insert(place, _column(change[1:], types))
+            place += 1
+        elif change.startswith("-"):
+            del columns[names.index(change[1:])]
+        elif ">" in change:
+            old_name, new_name = change.split(">")
+            new_names[old_name] = new_name
+            at = names.index(old_name)
+            columns[at] = replace(columns[at], name=new_name)
+        else:
+            retyped = _column(change, types)
+            columns[names.index(retyped.name)] = retyped
+    old_names = {new: old for old, new in new_names.items()}
+    before = {column.name for column in older.columns}
+    after = {column.name for column in columns}
+    added = tuple((name, old_names.get(name)) for name in sorted(after - before))
+    dropped = tuple((name, new_names.get(name)) for name in sorted(before - after))
+    return replace(older, other_names=added), replace(older, columns=tuple(columns), other_names=dropped)
 
 
 @lru_cache(maxsize=256)
@@ -129,6 +186,8 @@ def _default(column: VirtualColumn) -> Datum:
 def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
     """Return a function that converts a mapping to the relation's tuple."""
     slots = {column.name: at for at, column in enumerate(relation.columns)}
+    other_names = dict(relation.other_names)
+    slots |= {other: slots[name] for other, name in relation.other_names if name}
     template = [_default(column) for column in relation.columns]
     hidden = (relation.oid,) if relation.kind == "r" else ()
 
@@ -136,9 +195,10 @@ def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
         values = template.copy()
         for name, value in row.items():
             at = slots.get(name)
-            if at is None:
+            if at is not None:
+                values[at] = value
+            elif name not in other_names:
                 raise InternalError(f"{relation.schema}.{relation.name} has no column {name}")
-            values[at] = value
         return (*values, *hidden)
 
     return pack
@@ -150,7 +210,7 @@ def no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
 
 def virtual_table(
     relation: Relation,
-    relations: tuple[Relation, ...],
+    postgres: PostgresVersion,
     maker: Maker | None,
     *,
     per_session: bool = False,
@@ -163,21 +223,22 @@ def virtual_table(
     """
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     if maker is None:
-        return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid)
+        return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid, postgres=postgres)
+    relations = read_relations(postgres.major)
     pack = packer(relation)
     make = maker
     constant = cache(lambda: [pack(row) for row in built_in()])
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
         if per_session:
-            return constant() + [pack(row) for row in make(View(catalog, info, relations))]
+            return constant() + [pack(row) for row in make(View(catalog, info, relations, postgres))]
         role_id = relation.schema != "pg_catalog" and info.role_id
-        key = ("pgcatalog", relation.oid, info.database_id, role_id, info.postgres.major)
+        key = ("pgcatalog", relation.oid, postgres.major, info.database_id, role_id, info.postgres.major)
         own_key = (key, info.search_path, info.parameters and info.parameters.show("timezone"))
         kept: Any = catalog.derived.get(key) or catalog.derived.get(own_key)
         if kept is None:
             noted: set[LookupKey] = set()
-            view = View(catalog.tracking(noted), info, relations)
+            view = View(catalog.tracking(noted), info, relations, postgres)
             kept = constant() + [pack(row) for row in make(view)], frozenset(noted)
             catalog.derived[own_key if view.settings_used else key] = kept
         made, uses = kept
@@ -185,7 +246,13 @@ def virtual_table(
         return made  # type: ignore[no-any-return]
 
     return VirtualTable(
-        relation.name, relation.schema, columns, rows, relation.oid, extension=relation.extension
+        relation.name,
+        relation.schema,
+        columns,
+        rows,
+        relation.oid,
+        extension=relation.extension,
+        postgres=postgres,
     )
 
 

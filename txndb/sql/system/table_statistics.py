@@ -260,7 +260,7 @@ def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
     def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
         plain = rows(catalog, info)
         reader = _reader(info)
-        key = ("pg_class sizes", info.database_id)
+        key = ("pg_class sizes", info.database_id, len(pg_class.columns))
         cached: Any = catalog.derived.get(key)
         if reader is None and cached and cached[0] is plain and cached[1] == info.statistics.revision:
             return cached[2]  # type: ignore[no-any-return]

@@ -9,6 +9,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.information_schema import size_columns
@@ -35,12 +36,12 @@ _SIZES: Final = {
 }
 
 
-def _relation(name: str) -> Relation:
-    return next(relation for relation in read_relations() if relation.name == name)
+def _relation(name: str, major: int = POSTGRES_15.major) -> Relation:
+    return next(relation for relation in read_relations(major) if relation.name == name)
 
 
 def _rows(view: str, context: CatalogContext) -> list[tuple[Datum, ...]]:
-    table = context.virtual.find("pg_catalog", view)
+    table = context.virtual.find("pg_catalog", view, POSTGRES_15)
     assert table is not None
     return list(table.rows(context.catalog, context.info))
 
@@ -50,10 +51,11 @@ def _size(column: str, context: CatalogContext, type_oid: int, typmod: int) -> D
 
 
 def _fields(relation: str, row: Sequence[Datum]) -> Row:
-    columns = _relation(relation).columns
-    if [type_.oid for type_ in getattr(row, "types", ())] != [column.type_oid for column in columns]:
-        raise sql_error(SqlState.DATATYPE_MISMATCH, f"the argument must be a row of {relation}")
-    return {column.name: value for column, value in zip(columns, row, strict=True)}
+    for major in BY_MAJOR:
+        columns = _relation(relation, major).columns
+        if [type_.oid for type_ in getattr(row, "types", ())] == [column.type_oid for column in columns]:
+            return {column.name: value for column, value in zip(columns, row, strict=True)}
+    raise sql_error(SqlState.DATATYPE_MISMATCH, f"the argument must be a row of {relation}")
 
 
 def _beneath_domain(

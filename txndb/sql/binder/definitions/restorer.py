@@ -21,6 +21,7 @@ from txndb.sql.binder.definitions.tree_format import SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Value, nodes_of
 from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, FunctionDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.parse import ast
@@ -124,6 +125,8 @@ class Restorer:
         syntax, names = SYNTAX_OF[tree.kind]
         fields = dict(zip(names, map(self._load, tree.fields), strict=False))
         match tree.kind:
+            case "name":
+                fields["postgres_major"] = tree.fields[2] if tree.fields[2:] else POSTGRES_15.major
             case "call":
                 fields["name"], fields["oid"] = self.function_name(fields["name"])
             case "cast" if isinstance(arg := fields["arg"], ast.Cast) and self._is_modified(tree):

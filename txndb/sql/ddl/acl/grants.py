@@ -94,7 +94,8 @@ def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
     if node.in_schemas or node.kind == ObjectKind.SCHEMA:
         return name.name in ("pg_catalog", "information_schema")
     return (
-        node.kind == ObjectKind.TABLE and c.virtual.find(name.schema or "pg_catalog", name.name) is not None
+        node.kind == ObjectKind.TABLE
+        and c.virtual.find(name.schema or "pg_catalog", name.name, c.info.postgres) is not None
     )
 
 
