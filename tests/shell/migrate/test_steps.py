@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from tests.support.postgres.server import postgres_program
 from txndb.shell.migrate import cutover
 from txndb.shell.migrate.address import connection_string, parse_url
 from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
+from txndb.shell.migrate.compatibility import offer_compatibility
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.schema import split_dump
 
@@ -201,3 +203,27 @@ def test_splitting_a_dump_keeps_a_create_rule_with_several_actions_in_one_statem
         rule,
         "SELECT 1",
     ]
+
+
+def test_migration_names_the_compatibility_setting_and_sets_it_only_on_request(databases):
+    source, target = databases
+    sql(source, TABLES)
+    assert "--compatibility postgres18" in migrate(source, target, "--yes", "--no-follow")
+    assert sql(target, "SHOW transaction_isolation") == [("serializable",)]
+    migrate(source, target, "--yes", "--no-follow", "--compatibility", "postgres18")
+    assert sql(target, "SHOW transaction_isolation") == [("read committed",)]
+    migrate(source, target, "--cutover", "--yes")
+    assert sql(target, "SELECT count(*) FROM orders") == [(20,)]
+    assert "needs a target on txndb" in migrate(target, source, "--compatibility", "postgres18", exit_code=1)
+
+
+@pytest.mark.parametrize(("answer", "expected"), [("y", "postgres18"), ("n", "postgres15")])
+def test_migration_asks_whether_to_set_the_compatibility_setting(databases, answer, expected):
+    source, target = databases
+    with (
+        closing(Database("source", source)) as old,
+        closing(Database("target", target)) as new,
+        CliRunner().isolation(input=answer),
+    ):
+        offer_compatibility(old, new, may_ask=True)
+    assert sql(target, "SHOW txndb.compatibility") == [(expected,)]

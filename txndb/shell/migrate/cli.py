@@ -12,6 +12,11 @@ import msgspec
 
 from txndb.server.cli import fail
 from txndb.shell.migrate import watch
+from txndb.shell.migrate.compatibility import (
+    check_may_set_compatibility,
+    offer_compatibility,
+    set_compatibility,
+)
 from txndb.shell.migrate.cutover import abandon, cut_over
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.errors import MigrationError
@@ -35,6 +40,7 @@ class _Options(msgspec.Struct, frozen=True):
     timeout: int
     accepted: tuple[str, ...]
     abandon: bool
+    compatibility: str | None
     yes: bool
 
 
@@ -66,6 +72,11 @@ class _Options(msgspec.Struct, frozen=True):
     metavar="NAME",
     help="Let --cutover go on although this table, column or type differs. It can be given several times.",
 )
+@click.option(
+    "--compatibility",
+    type=click.Choice(["postgres15", "postgres18"]),
+    help="Set txndb.compatibility for the target database, instead of asking.",
+)
 @click.option("--abandon", is_flag=True, help="Stop replicating, and remove what was added to the source.")
 @click.option(
     "--source-address", metavar="URL", help="The source's URL for the target's server, if it differs."
@@ -93,6 +104,8 @@ def command(**given: object) -> None:
         raise click.UsageError("--accept-difference needs --cutover.")
     if options.target_address and not options.way_back:
         raise click.UsageError("--target-address needs --way-back.")
+    if options.compatibility and (options.check or options.cutover or options.abandon):
+        raise click.UsageError("--compatibility cannot be given with --check, --cutover or --abandon.")
     try:
         with (
             closing(Database("source", options.source_url, options.source_address)) as source,
@@ -126,7 +139,14 @@ def _run(source: Database, target: Database, options: _Options) -> None:
         if options.abandon:
             abandon(migration, confirm)
             return
+        if options.compatibility:
+            check_may_set_compatibility(target)
+        is_new = migration.state() is None
         start(migration, confirm)
+        if options.compatibility:
+            set_compatibility(target, options.compatibility)
+        elif is_new:
+            offer_compatibility(source, target, may_ask=not options.yes)
     watch.wait_for_copy(migration)
     watch.wait_for_changes(migration)
     click.echo("To switch, stop the application and repeat this command with --cutover.")

@@ -1,0 +1,39 @@
+"""Offers to give a target on txndb the defaults that an application from PostgreSQL expects."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from txndb.shell.migrate.database import Database, quote_identifier
+from txndb.shell.migrate.errors import MigrationError
+
+_CURRENT: Final = "SELECT current_setting('txndb.compatibility', true)"
+_BENEFIT: Final = (
+    "With txndb.compatibility = postgres18, the target has PostgreSQL's default isolation level, "
+    "and the version and system catalog of PostgreSQL 18."
+)
+
+
+def check_may_set_compatibility(target: Database) -> None:
+    """Raise `MigrationError` unless the target has the setting."""
+    if not target.is_txndb or target.value(_CURRENT) is None:
+        raise MigrationError("--compatibility needs a target on txndb 0.16 or later")
+
+
+def set_compatibility(target: Database, value: str) -> None:
+    name = quote_identifier(target.value("SELECT current_database()"))
+    target.run(f"ALTER DATABASE {name} SET txndb.compatibility = {value}")
+    click.echo(f"New connections to the target have txndb.compatibility = {value}.")
+
+
+def offer_compatibility(source: Database, target: Database, *, may_ask: bool) -> None:
+    """Ask whether to set postgres18 if the source is PostgreSQL. Without `may_ask`, only say how to set it."""
+    if source.is_txndb or not target.is_txndb or target.value(_CURRENT) != "postgres15":
+        return
+    click.echo(_BENEFIT)
+    if not may_ask:
+        click.echo("To set it, repeat this command with --compatibility postgres18.")
+    elif click.confirm("Set it for the target database?", default=True):
+        set_compatibility(target, "postgres18")
