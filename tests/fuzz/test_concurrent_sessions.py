@@ -11,7 +11,16 @@ from tests.fuzz.concurrent import judge
 from tests.fuzz.concurrent.cluster import run_script
 from tests.fuzz.concurrent.generate import generate
 from tests.fuzz.concurrent.oracle import Oracle, connect
-from tests.fuzz.concurrent.script import READ_COMMITTED, SERIALIZABLE, Event, History, Reply, Script, Step
+from tests.fuzz.concurrent.script import (
+    READ_COMMITTED,
+    REPEATABLE_READ,
+    SERIALIZABLE,
+    Event,
+    History,
+    Reply,
+    Script,
+    Step,
+)
 from tests.fuzz.concurrent.trial import Trial
 from tests.support.fuzz.budget import seeds
 
@@ -49,9 +58,19 @@ def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -
     assert with_shortcuts == without
 
 
-@pytest.mark.parametrize(("canary", "seed"), [("K11", 138), ("D11", 188), ("D11-parent", 214)])
-def test_fuzzer_detects_a_deliberately_injected_bug(oracle: Oracle, canary: str, seed: int) -> None:
-    script = generate(seed)
+@pytest.mark.parametrize(
+    ("canary", "seed", "level"),
+    [
+        ("K11", 138, READ_COMMITTED),
+        ("D11", 188, READ_COMMITTED),
+        ("D11-parent", 214, READ_COMMITTED),
+        ("D11", 188, REPEATABLE_READ),
+    ],
+)
+def test_fuzzer_detects_a_deliberately_injected_bug(
+    oracle: Oracle, canary: str, seed: int, level: str
+) -> None:
+    script = replace(generate(seed), isolation=level, other_levels=())
     assert Trial(oracle, script, [canary]).verdict.kind == judge.FAILED
     assert not Trial(oracle, script).verdict.failure
 

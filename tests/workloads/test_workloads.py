@@ -41,6 +41,7 @@ EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "rw": {"txn"},
     "batches": {"read", "write", "cas"},
     "paths": {"insert", "read"},
+    "snapshots": {"rebuild", "txn"},
     "skew": {"insert", "read"},
     "sequential": {"read", "write"},
     "set": {"add", "read"},
@@ -162,6 +163,15 @@ INVALID_HISTORIES: list[tuple[str, str, list[tuple[Any, ...]]]] = [
             *_completed_call(0, "add", None, 1, 0),
             *_completed_call(1, "add", None, 1, 0),
             *_completed_call(1, "read", None, [1], 0),
+        ],
+    ),
+    (
+        "snapshots",
+        _STALE,
+        [
+            *_completed_call(0, "txn", [["append", 0, 1]], [["append", 0, 1]]),
+            *_completed_call(1, "txn", [["r", 0, None]], [["r", 0, []]]),
+            *_completed_call(2, "txn", [["r", 0, None]], [["r", 0, [1]]]),
         ],
     ),
     ("readers", _BROKEN, _completed_call(0, "read", None, [(0, 5, 0)])),

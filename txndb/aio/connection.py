@@ -103,9 +103,20 @@ async def connect(
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
     route: Route | None = None,
+    compatibility: str | None = None,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options, memory, route
+        target,
+        paramstyle,
+        autocommit,
+        user,
+        password,
+        database,
+        application_name,
+        options,
+        memory,
+        route,
+        compatibility,
     )
     return Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))

@@ -224,6 +224,7 @@ def connect(
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
     route: Route | None = None,
+    compatibility: str | None = None,
 ) -> Connection:
     """Open a connection.
 
@@ -232,8 +233,19 @@ def connect(
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
     `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group
     key, such as ("shop", 42). The connection then goes to the node that leads this key, if that node can be reached.
+    `compatibility="postgres18"` selects the defaults, isolation levels and system catalog of PostgreSQL 18.
     """
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options, memory, route
+        target,
+        paramstyle,
+        autocommit,
+        user,
+        password,
+        database,
+        application_name,
+        options,
+        memory,
+        route,
+        compatibility,
     )
     return Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))

@@ -70,6 +70,7 @@ def read_arguments(
     options: Mapping[str, str] | None = None,
     memory: str | None = None,
     route: Route | None = None,
+    compatibility: str | None = None,
 ) -> tuple[Target, ConnectOptions]:
     """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
     if paramstyle not in ("pyformat", "qmark"):
@@ -85,6 +86,8 @@ def read_arguments(
         text_bytes("".join(map(str, route)))
     settings = {"application_name": application_name, "client_encoding": "UTF8", "DateStyle": "ISO"}
     settings |= dict(parsed.settings) | dict(options or {})
+    if compatibility is not None:
+        settings["txndb.compatibility"] = compatibility
     for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):
         text_bytes(text)
     return parsed, ConnectOptions(paramstyle, autocommit, settings)

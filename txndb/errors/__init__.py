@@ -192,6 +192,20 @@ class ShutdownError(TxndbError, sqlstate=SqlState.ADMIN_SHUTDOWN):
     """The node is shutting down."""
 
 
+class ConcurrentUpdateError(RetryError):
+    """A statement has met a change that its transaction's snapshot does not show (rule I1).
+
+    The transaction has lost no lock, so a rollback to a savepoint can rescue it.
+    """
+
+    def __init__(self, detail: str = "") -> None:
+        super().__init__(
+            "could not serialize access due to concurrent update",
+            detail=detail,
+            hint="Retry the transaction.",
+        )
+
+
 class SnapshotTooOldError(TxndbError, sqlstate=SqlState.SNAPSHOT_TOO_OLD):
     """A read below the garbage-collection threshold; the versions it needs may be gone."""
 

@@ -40,15 +40,18 @@ class ReplicaReader:
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Return the values of `keys` as of `at`, and the timestamp of the newest version among them.
 
+        Deletions below the GC threshold are no longer stored, so the timestamp is at least that (rule I1).
+
         Stop and return None as soon as they are too large for one response, since a thousand rows may be gigabytes.
         """
         gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
-        return gathered and (gathered[0], Timestamp(gathered[1]))
+        return gathered and (gathered[0], Timestamp(max(gathered[1], self.state.gc_threshold)))
 
     def gather_newest(self, keys: list[bytes]) -> tuple[list[bytes | None], int] | None:
         """Like `gather` for the newest versions. If a key is absent, the timestamp is only an upper bound."""
         state = self.state
-        return mvcc.get_newest(state.engine, keys, ANSWER_BYTES_MAX, state.max_applied_ts)
+        gathered = mvcc.get_newest(state.engine, keys, ANSWER_BYTES_MAX, state.max_applied_ts)
+        return gathered and (gathered[0], max(gathered[1], state.gc_threshold))
 
     def matches(self, value: bytes | None, program: bytes) -> bool:
         """Return whether a row exists and passes a filter. If the filter fails, its gateway will report the error."""

@@ -179,6 +179,8 @@ class Since:
     """Nodes run the stages of distributed queries, and pull their partitions from each other (rules U1 to U6)."""
     BACKUP_GAPS: Final = 16
     """A backup's checkpoint may list gaps before its position, so that several ranges can be read at once."""
+    SNAPSHOT_ISOLATION: Final = 16
+    """A leaseholder reports no locked key as older than its GC threshold, below which deletions vanish (rule I1)."""
     SNAPSHOT_PARTITIONS: Final = 16
     """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
     NEWER_EXPRESSIONS: Final = 16

@@ -126,6 +126,8 @@ CANARIES: Final = tuple(
         ("K10-catalog", "a reader moves to a newer catalog after it has yielded", (), ("readers",)),
         ("K10-write", "a transaction may write after it has yielded", (), (*LOCKING, "readers")),
         ("K11", "a changed row restarts only part of the statement", (), ("migrations",)),
+        ("I1", "a write overlooks a version that is newer than the snapshot", (), ("snapshots",)),
+        ("I1-catalog", "a snapshot reads an index that was built after it", (), ("snapshots",)),
         ("K12", "a prefetch reports a parent without reading it", (), ("ddl", "batches")),
         ("D11", "a migration at READ COMMITTED reads its table without locks", (), ("migrations",)),
         ("D11-parent", "an uncommitted foreign key does not lock the referenced key", (), ("migrations",)),

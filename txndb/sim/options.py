@@ -75,6 +75,8 @@ MIGRATIONS: Final = "migrations"
 MIGRATIONS_SHARE: Final = 0.06
 READERS: Final = "readers"
 READERS_SHARE: Final = 0.08
+SNAPSHOTS: Final = "snapshots"
+SNAPSHOTS_SHARE: Final = 0.12
 YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
 """The values from which a seed picks `txndb.reader_yield_after` for its clients."""
 SQL_WORKLOADS: Final = (
@@ -85,6 +87,7 @@ SQL_WORKLOADS: Final = (
     ANALYTICS,
     MIGRATIONS,
     READERS,
+    SNAPSHOTS,
 )
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
@@ -390,6 +393,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return MIGRATIONS
     if sql and derive(seed, READERS).random() < READERS_SHARE:
         return READERS
+    if sql and derive(seed, SNAPSHOTS).random() < SNAPSHOTS_SHARE:
+        return SNAPSHOTS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
@@ -664,7 +669,7 @@ def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str,
 
 
 def _draw_race(rng: Random, workload: str) -> bool:
-    return rng.random() < 0.5 and workload not in (CHANGES_ITS_SCHEMA, MIGRATIONS, READERS)
+    return rng.random() < 0.5 and workload not in (CHANGES_ITS_SCHEMA, MIGRATIONS, READERS, SNAPSHOTS)
 
 
 def _draw_network(rng: Random, *, faulty: bool) -> NetworkOptions:

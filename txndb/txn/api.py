@@ -23,7 +23,7 @@ from txndb.ranges.leaseholder.at_once import RowTest
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US, NodeLimits
-from txndb.storage.history import HistoryPage, Period
+from txndb.storage.history import HistoryPage, Period, Version
 from txndb.storage.mvcc import ScanReducer
 
 KeyValue = tuple[bytes, bytes]
@@ -180,6 +180,36 @@ class UnlockedView(Snapshot, Protocol):
     """If this is set, the view hides the writes since that savepoint, which must be open."""
 
 
+class TransactionSnapshotView(UnlockedView, Protocol):
+    """One statement's view of a `TransactionSnapshot`."""
+
+    locks_reads: bool
+    """Whether it locks what it reads, and raises `ConcurrentUpdateError` where the snapshot is outdated (rule D11)."""
+
+
+class TransactionSnapshot(Protocol):
+    """The snapshot that all statements of a transaction read under snapshot isolation (rule I1)."""
+
+    timestamp: Timestamp
+    hidden_spans: list[Span]
+    """The spans whose data is not that of the snapshot. Reading them raises `ConcurrentUpdateError`."""
+
+    def view(self) -> TransactionSnapshotView:
+        """Return a new view of the snapshot, with the transaction's own writes overlaid."""
+
+    async def require_unchanged(self, keys: Sequence[bytes], lock: Lock = Lock.EXCLUSIVE) -> None:
+        """Raise `ConcurrentUpdateError` if another transaction has written or deleted a key since the snapshot.
+
+        The caller must have read the keys under `lock`. Those that the transaction has written pass.
+        """
+
+    def later_versions(self, start: bytes, end: bytes) -> AsyncIterator[Version]:
+        """Yield the versions that were committed in [start, end) since the snapshot, including deletions."""
+
+    async def has_changes_in(self, start: bytes, end: bytes) -> bool:
+        """Return whether `later_versions` would yield anything."""
+
+
 class LockingView(ReadView, Protocol):
     """A view that locks what it reads, as its transaction does."""
 
@@ -217,6 +247,8 @@ class Txn(ReadView, Protocol):
     """Whether it runs independent statements of several sessions. Splitting by load takes that into account."""
     is_retry: bool
     """Whether it has inherited the age of an earlier attempt."""
+    snapshot: TransactionSnapshot | None
+    """The result of `take_snapshot`."""
     newest_locked: Timestamp
     """The timestamp of the newest version that `get` and `claim` have found since the caller last reset this field."""
 
@@ -304,6 +336,9 @@ class Txn(ReadView, Protocol):
         Its first read chooses its timestamp. With `at_once`, the timestamp is chosen immediately, and the transaction
         will commit above it.
         """
+
+    def take_snapshot(self) -> TransactionSnapshot:
+        """Begin snapshot isolation, at a timestamp above all acknowledged commits and all versions seen."""
 
     def follow(self, seen: Timestamp) -> None:
         """Make the attempt commit above `seen`, the timestamp of an unlocked read on which it depends."""

@@ -29,6 +29,8 @@ class TimestampBounds:
 
     newest_seen = Timestamp(0)
     """The newest version that was read or overwritten. The commit timestamp must be higher (rule T5)."""
+    snapshot_ts = Timestamp(0)
+    """The transaction's snapshot under snapshot isolation, and otherwise 0 (rule I1)."""
     not_before = Timestamp(0)
     validity: Validity | None = None
     """The catalog lease, whose end moves while it is renewed (rule D3)."""

@@ -26,7 +26,18 @@ from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.releases.versions import Since
 from txndb.txn import compat
-from txndb.txn.api import Claim, KeyValue, Lock, LockMark, ReaderLease, ScanOptions, Span, SpanBatch, Validity
+from txndb.txn.api import (
+    Claim,
+    KeyValue,
+    Lock,
+    LockMark,
+    ReaderLease,
+    ScanOptions,
+    Span,
+    SpanBatch,
+    TransactionSnapshot,
+    Validity,
+)
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.commit.committer import commit
@@ -38,6 +49,7 @@ from txndb.txn.locks.prefetch import prefetch
 from txndb.txn.reads import optimistic_scan, skip_locked
 from txndb.txn.reads.scanning import LockingReader
 from txndb.txn.reads.snapshots import UnlockedRead
+from txndb.txn.reads.transaction_snapshot import PinnedSnapshot
 from txndb.txn.state import Phase
 from txndb.txn.upgrades import UpgradeTracker
 
@@ -49,6 +61,8 @@ def _new_age(clock: Clock, start: Timestamp) -> Timestamp:
 
 class Transaction:
     """One attempt of a read-write transaction. `txndb.txn.api.Txn` documents its methods."""
+
+    snapshot: TransactionSnapshot | None = None
 
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
         self._gateway = gateway
@@ -116,6 +130,10 @@ class Transaction:
         if at_once:
             view.order_before_commit()
         return view
+
+    def take_snapshot(self) -> TransactionSnapshot:
+        self.snapshot = PinnedSnapshot(self._locker, self._reader)
+        return self.snapshot
 
     # --- locking
 

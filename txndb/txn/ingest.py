@@ -18,13 +18,14 @@ async def ingest(
 ) -> None:
     """Store `writes` directly, without buffering them until the commit, at the timestamp `at` or at a new one.
 
-    The transaction's own commit timestamp will be above that of these writes (rule T5).
+    Under snapshot isolation, the default is the snapshot's timestamp (rule I1). The transaction's own commit timestamp
+    will be above that of these writes (rule T5).
     """
     attempt.check_not_wounded()
     must_be_bounded(gateway)
     attempt.footprint.cache.clear()
     sender = gateway.sender
-    write_ts = at or compat.ingest_timestamp(gateway)
+    write_ts = at or attempt.bounds.snapshot_ts or compat.ingest_timestamp(gateway)
     deadline_us = sender.deadline_us()
 
     async def send(descriptor: RangeDescriptor, part: Sequence[api.Write]) -> None:

@@ -31,6 +31,7 @@ from txndb.workloads.rw import Rw
 from txndb.workloads.sequential import Sequential
 from txndb.workloads.sets import SetFull, SetWorkload
 from txndb.workloads.skew import Skew
+from txndb.workloads.snapshots import Snapshots
 from txndb.workloads.uniqueids import UniqueIds
 
 MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
@@ -59,5 +60,6 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "set": SetWorkload,
     "set-full": SetFull,
     "skew": Skew,
+    "snapshots": Snapshots,
     "unique-ids": UniqueIds,
 }

@@ -39,6 +39,7 @@ from txndb.checkers.history import History
 
 T = TypeVar("T")
 READ_COMMITTED: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
+REPEATABLE_READ: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ"
 _BEAT_S: Final = 0.1
 
 
@@ -73,7 +74,7 @@ class SqlClient(Protocol):
     """A test client that runs one operation at a time and records it in the history. It may switch gateways."""
 
     locking: bool
-    """Whether the client runs read-only and READ COMMITTED transactions as ordinary read-write ones."""
+    """Whether the client runs all transactions as ordinary read-write ones, whatever their modes."""
     process: int
     """The process number under which operations are recorded. It changes after each unknown outcome."""
     rng: Random

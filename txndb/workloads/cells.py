@@ -8,6 +8,8 @@ All layouts have the same `read` and `write` methods, but each exercises a diffe
 | `Named` | a register | reads through a secondary index; UPDATE, then INSERT if there was no row |
 | `Distinct` | a register | a unique index on the value, whose entry every write replaces |
 | `Text` | a list | one row, extended with `v || ',' || new` |
+| `Overwritten` | a list | one row, which the client reads through an index and writes back |
+| `Replaced` | a list | one row, which the client reads, deletes and inserts again |
 | `Rows` | a list | a row per element under a composite key; a scan finds the next position |
 | `Scattered` | a list | a row per element, found through an index that is stored apart from the rows |
 
@@ -124,6 +126,43 @@ class Text:
             f"ON CONFLICT (k) DO UPDATE SET v = {self.name}.v || ',' || excluded.v"
         )
         await execute(sql, (row, str(value)))
+
+
+class Overwritten(Text):
+    """A table with one list per row. An append takes several statements, so it needs a transaction."""
+
+    def definition(self) -> tuple[str, ...]:
+        return (
+            f"CREATE TABLE {self.name} (k INT PRIMARY KEY, v TEXT NOT NULL, name INT)",
+            f"CREATE INDEX ON {self.name} (name)",
+        )
+
+    async def read(self, execute: Execute, row: int, *, lock: bool = False) -> list[int]:
+        rows = (await execute(f"SELECT v FROM {self.name} WHERE name = $1{_for(lock)}", (row,))).rows
+        return [int(part) for part in str(rows[0][0]).split(",")] if rows else []
+
+    async def write(self, execute: Execute, row: int, value: int) -> None:
+        elements = await self.read(execute, row)
+        text = ",".join(map(str, [*elements, value]))
+        if elements:
+            await self._replace(execute, row, text)
+        else:
+            await self._upsert(execute, row, text)
+
+    async def _replace(self, execute: Execute, row: int, text: str) -> None:
+        await execute(f"UPDATE {self.name} SET v = $2 WHERE k = $1", (row, text))
+
+    async def _upsert(self, execute: Execute, row: int, text: str) -> None:
+        sql = f"INSERT INTO {self.name} (k, name, v) VALUES ($1, $1, $2) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+        await execute(sql, (row, text))
+
+
+class Replaced(Overwritten):
+    """Like `Overwritten`, but an append deletes the row and inserts another."""
+
+    async def _replace(self, execute: Execute, row: int, text: str) -> None:
+        await execute(f"DELETE FROM {self.name} WHERE name = $1", (row,))
+        await self._upsert(execute, row, text)
 
 
 class Rows:

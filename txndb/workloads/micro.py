@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from txndb.checkers.history import History, Op
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
-from txndb.workloads.api import QueryResult, RefusedError, SqlClient
+from txndb.workloads.api import REPEATABLE_READ, QueryResult, RefusedError, SqlClient
 from txndb.workloads.cells import Cells, Execute, Named
 
 T = TypeVar("T")
@@ -102,7 +102,7 @@ class MicroOpRunner:
         rolled back. Raise `RefusedError` if `begin` asks for a time before the tables existed.
         """
         rng = client.rng
-        writes = begin == "BEGIN"
+        writes = begin in ("BEGIN", REPEATABLE_READ)
         lock_p, undo_p = (rng.choice((0.0, 0.3)), rng.choice((0.0, 0.0, 0.3))) if writes else (0.0, 0.0)
         locks = [rng.random() < lock_p for _ in micros]
         first_write = next((i for i, micro in enumerate(micros) if micro[0] != "r"), len(micros))
@@ -126,9 +126,14 @@ class MicroOpRunner:
         try:
             return await client.transaction(body, begin)
         except TxndbError as error:
-            if begin in ("BEGIN", "BEGIN READ ONLY") or error.code not in (
-                _UNDEFINED_TABLE,
-                _BEFORE_THE_DATABASE,
+            if (
+                writes
+                or begin == "BEGIN READ ONLY"
+                or error.code
+                not in (
+                    _UNDEFINED_TABLE,
+                    _BEFORE_THE_DATABASE,
+                )
             ):
                 raise
         await client.leave()

@@ -126,7 +126,7 @@ class RecordingClient(ABC):
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
         """Run `body` between BEGIN and COMMIT, retrying it on the same connection after a serialization failure."""
-        if self.locking and begin.endswith(("READ ONLY", "READ COMMITTED")):
+        if self.locking and begin.endswith(("READ ONLY", "READ COMMITTED", "REPEATABLE READ")):
             begin = "BEGIN"
         for attempt in range(_ATTEMPTS_MAX):
             connection = await self._connected()

@@ -6,7 +6,17 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from tests.fuzz.concurrent.script import CLIENTS, CONTROL, Event, History, Reply, Script, Step, is_committed
+from tests.fuzz.concurrent.script import (
+    CLIENTS,
+    CONTROL,
+    REPEATABLE_READ,
+    Event,
+    History,
+    Reply,
+    Script,
+    Step,
+    is_committed,
+)
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.errors import TxndbError
 from txndb.sim.clients import ConnectionLostError
@@ -41,9 +51,13 @@ class _Run:
         self._world = world
         self._script = script
         self._sessions = {CONTROL: world.connect(1)}
+        if script.isolation == REPEATABLE_READ:
+            world.execute(self._sessions[CONTROL], "ALTER ROLE root SET txndb.compatibility = postgres18")
         for client, node in zip(CLIENTS, script.nodes, strict=False):
             self._sessions[client] = world.connect(node)
-            world.execute(self._sessions[client], f"SET default_transaction_isolation = '{script.isolation}'")
+            world.execute(
+                self._sessions[client], f"SET default_transaction_isolation = '{script.level_of(client)}'"
+            )
             world.execute(self._sessions[client], f"SET txndb.reader_yield_after = {script.reader_yield_ms}")
             world.execute(self._sessions[client], f"SET txndb.batch_statements = {script.has_shortcuts}")
         self._unsent = list(script.steps)

@@ -11,11 +11,15 @@ from tests.fuzz.concurrent.script import (
     CONTROL,
     DEADLOCK,
     LOCK_NOT_AVAILABLE,
+    REPEATABLE_READ,
     REPLY_DELAY_US,
     SERIALIZABLE,
+    SERIALIZATION_FAILURE,
     Event,
     History,
+    Reply,
     Script,
+    is_committed,
     is_migration,
 )
 
@@ -56,8 +60,12 @@ def cause_of_conflict(
     if _meets_writer_of_reference_table(script, transaction, others):
         return "a write to a reference table aborted a transaction"
     if failed.reply.sqlstate != DEADLOCK:
-        return None
-    if _deadlocks_in_postgres(oracle, script, history, failed):
+        if "concurrent update" in failed.reply.message:
+            return _cause_of_concurrent_update(oracle, script, history, failed, others)
+        levels = {script.level_of(events[0].step.session) for events in (transaction, *others)}
+        return "a conflict with a serializable transaction aborted one" if SERIALIZABLE in levels else None
+    _replay_until_failure(oracle, script, history, failed)
+    if oracle.is_deadlocked():
         return "PostgreSQL deadlocks too"
     # Statements may lock more than in PostgreSQL, and in another order. But COMMIT has no reason to wait.
     waiting = [
@@ -67,6 +75,27 @@ def cause_of_conflict(
         if event.start_us < failed.end_us < event.end_us + REPLY_DELAY_US and event.step.sql != "COMMIT"
     ]
     return UNCONFIRMED_DEADLOCK if waiting and failed.step.sql != "COMMIT" else None
+
+
+def _cause_of_concurrent_update(
+    oracle: Oracle, script: Script, history: History, failed: Event, others: list[list[Event]]
+) -> str | None:
+    """Return why snapshot isolation may refuse a statement, or None (rule I1)."""
+    if script.level_of(failed.step.session) != REPEATABLE_READ:
+        return None
+    replies = _replay_until_failure(oracle, script, history, failed)
+    if failed in replies and replies[failed].sqlstate == SERIALIZATION_FAILURE:
+        return "PostgreSQL meets a concurrent update too"
+    committed = " ".join(event.step.sql for other in others if is_committed(other) for event in other)
+    if not re.search("INSERT|UPDATE|DELETE", committed):
+        return None
+    if any(reply != event.reply for event, reply in replies.items() if event is not failed) or oracle.waiting:
+        return "a concurrent update, after the replay on PostgreSQL had taken another course"
+    if re.search("DELETE|SET [ku] =", committed) and re.search("INSERT|SET [ku] =", failed.step.sql):
+        return "a statement wrote a key that was freed after its snapshot"
+    if re.search("MERGE| FOR |pg_advisory", failed.step.sql):
+        return "a statement that locks more rows than in PostgreSQL met a concurrent update"
+    return None
 
 
 def _meets_writer_of_reference_table(
@@ -90,16 +119,20 @@ def _only_reads(sql: str) -> bool:
     return is_query or sql.startswith(("BEGIN", "COMMIT", "SAVEPOINT", "ROLLBACK"))
 
 
-def _deadlocks_in_postgres(oracle: Oracle, script: Script, history: History, victim: Event) -> bool:
+def _replay_until_failure(
+    oracle: Oracle, script: Script, history: History, victim: Event
+) -> dict[Event, Reply]:
+    """Send PostgreSQL the statements that began before `victim` failed, and return its replies."""
+    replies = {}
     moments = [(event.start_us, event) for event in history.events]
     for transaction in history.transactions():
         last = transaction[-1]
         if last.reply.sqlstate or len(transaction) == 1:
             ending = replace(last.step, sql="ROLLBACK" if last.reply.sqlstate else "COMMIT")
-            moments.append((last.end_us, replace(last, step=ending)))
+            moments.append((last.end_us, replace(last, step=ending, reply=Reply(tag=ending.sql))))
     oracle.reset(script)
     for time_us, event in sorted(moments, key=lambda moment: moment[0]):
         if time_us >= victim.end_us or event.step.session in oracle.waiting:
             break
-        oracle.send(event)
-    return oracle.is_deadlocked()
+        replies.update(oracle.send(event))
+    return replies

@@ -12,7 +12,15 @@ from random import Random
 from typing import Final
 
 from tests.fuzz.concurrent import statements
-from tests.fuzz.concurrent.script import CLIENTS, CONTROL, READ_COMMITTED, SERIALIZABLE, Script, Step
+from tests.fuzz.concurrent.script import (
+    CLIENTS,
+    CONTROL,
+    READ_COMMITTED,
+    REPEATABLE_READ,
+    SERIALIZABLE,
+    Script,
+    Step,
+)
 from txndb.sim.options import MEMORY_SHARES_BYTES, YIELD_DELAYS_MS
 
 _ACTIONS: Final = ("", "ON DELETE CASCADE ON UPDATE CASCADE", "ON DELETE SET NULL")
@@ -32,7 +40,18 @@ def generate(seed: int) -> Script:
     share = Random(f"memory {seed}").choice(MEMORY_SHARES_BYTES)
     generator = _Generator(Random(seed))
     script = replace(generator.script(), memory_share_bytes=share)
-    return generator.with_reader(script) if script.isolation == SERIALIZABLE else script
+    if script.isolation == SERIALIZABLE:
+        return generator.with_reader(script)
+    rng = Random(f"snapshot isolation {seed}")
+    return with_snapshot_isolation(script, rng) if rng.random() < 0.45 else script
+
+
+def with_snapshot_isolation(script: Script, rng: Random) -> Script:
+    """Run a script at REPEATABLE READ, apart from one client in half of the seeds."""
+    client = rng.choice(CLIENTS[: len(script.nodes)])
+    level = rng.choice((REPEATABLE_READ, REPEATABLE_READ, READ_COMMITTED, SERIALIZABLE))
+    # A serializable reader that never yields sees what it would see at READ COMMITTED, so the replay can use that.
+    return replace(script, isolation=REPEATABLE_READ, other_levels=((client, level),), reader_yield_ms=-1)
 
 
 class _Generator:

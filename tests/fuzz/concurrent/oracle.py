@@ -1,4 +1,7 @@
-"""Replays the statements that txndb ran on PostgreSQL at READ COMMITTED, with one connection for each session."""
+"""Replays the statements that txndb ran on PostgreSQL, with one connection for each session.
+
+Sessions under snapshot isolation run at REPEATABLE READ, and all others at READ COMMITTED.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,15 @@ from typing import Final
 import psycopg
 from psycopg import pq
 
-from tests.fuzz.concurrent.script import CLIENTS, CONTROL, Event, Reply, Script
+from tests.fuzz.concurrent.script import (
+    CLIENTS,
+    CONTROL,
+    READ_COMMITTED,
+    REPEATABLE_READ,
+    Event,
+    Reply,
+    Script,
+)
 
 _DATABASE: Final = "concurrent_sessions"
 _OPTIONS: Final = "-c deadlock_timeout=1h -c client_min_messages=error -c jit=off"
@@ -43,12 +54,14 @@ class Oracle:
     def __init__(self, monitor: psycopg.Connection, sessions: dict[str, psycopg.Connection]) -> None:
         self._monitor = monitor
         self._sessions = sessions
+        self._snapshot_sessions: set[str] = set()
         self.waiting: dict[str, Event] = {}
         """The statement that each PostgreSQL session has sent but has no reply to yet, by session name."""
 
     def reset(self, script: Script) -> None:
         """Roll back open transactions, empty the PostgreSQL database, and create the fuzzer script's tables."""
         self.end_other_transactions(CONTROL, "ROLLBACK")
+        self._snapshot_sessions = {name for name in CLIENTS if script.level_of(name) == REPEATABLE_READ}
         cleanup = ("SELECT pg_advisory_unlock_all()", "DROP SCHEMA public CASCADE", "CREATE SCHEMA public")
         self._sessions[CONTROL].execute(";".join((*cleanup, *script.tables, *script.extras, *script.pauses)))
 
@@ -59,7 +72,8 @@ class Oracle:
         session = event.step.session
         connection = self._sessions[session]
         if session != CONTROL and connection.info.transaction_status == pq.TransactionStatus.IDLE:
-            connection.execute("BEGIN")
+            level = REPEATABLE_READ if session in self._snapshot_sessions else READ_COMMITTED
+            connection.execute(f"BEGIN ISOLATION LEVEL {level}")
         if event.skipped_duplicate:
             connection.execute("SAVEPOINT before_insert")
         connection.pgconn.send_query(event.step.sql.encode())

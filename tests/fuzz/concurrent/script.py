@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 READ_COMMITTED: Final = "read committed"
+REPEATABLE_READ: Final = "repeatable read"
 SERIALIZABLE: Final = "serializable"
 CLIENTS: Final = ("a", "b", "c")
 CONTROL: Final = "control"
@@ -60,6 +61,12 @@ class Script:
     """The value of `txndb.reader_yield_after` on txndb."""
     has_shortcuts: bool = True
     """The value of `txndb.batch_statements`. Without it, the general executor runs the statements by key too."""
+
+    other_levels: tuple[tuple[str, str], ...] = ()
+    """The clients that do not run at `isolation`, with their levels. Only snapshot isolation has any."""
+
+    def level_of(self, session: str) -> str:
+        return dict(self.other_levels).get(session, self.isolation)
 
     @property
     def pauses(self) -> list[str]:

@@ -44,11 +44,12 @@ class Trial:
     def __str__(self) -> str:
         script = self.script
         nodes = ", ".join(
-            f"{client} on node {node}" for client, node in zip(CLIENTS, script.nodes, strict=False)
+            f"{client} on node {node} at {script.level_of(client)}"
+            for client, node in zip(CLIENTS, script.nodes, strict=False)
         )
         lines = [
             self.verdict.failure or self.verdict.kind,
-            f"-- The sessions run at {script.isolation}: {nodes}.",
+            f"-- The sessions are {nodes}.",
             f"SET txndb.reader_yield_after = {script.reader_yield_ms};",
         ]
         lines += [f"{sql};" for sql in (*script.tables, *script.extras, *script.splits, *script.pauses)]

@@ -29,8 +29,10 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.snapshot_isolation import HiddenIndexes
 from txndb.txn.api import Lock, ReadView, Txn, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
+from txndb.txn.reads.transaction_snapshot import PinnedSnapshot
 
 _dispatch = Session.dispatch
 _choose = LockRows._choose
@@ -121,7 +123,13 @@ async def _restarting_alone(self: LockAndRecheck, x: ExecContext, view: Statemen
             cast(SnapshotReads, view.snapshot).timestamp = view.txn.unlocked_view(at_once=True).timestamp
 
 
+async def _unchecked(self: PinnedSnapshot, keys: Sequence[bytes], lock: Lock = Lock.EXCLUSIVE) -> None:
+    """Break rule I1: ON CONFLICT may overwrite a row that is newer than the snapshot."""
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
+    "I1": [Variant(PinnedSnapshot, "require_unchanged", _unchecked)],
+    "I1-catalog": [Variant(HiddenIndexes, "follow", lambda self, catalog: None)],
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],

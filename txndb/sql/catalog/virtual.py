@@ -141,7 +141,7 @@ class RunningTransaction(Protocol):
     uses_sequences: bool
     table_events: list[Any]
     explicit: bool
-    reads_committed: bool
+    reads_snapshots: bool
 
     @property
     def has_yielded(self) -> bool: ...

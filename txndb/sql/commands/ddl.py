@@ -82,13 +82,16 @@ async def _ddl_in_block(
 ) -> Result:
     """Run a DDL statement inside an open transaction.
 
-    Under READ COMMITTED, TRUNCATE and DROP also lock the rows that they discard (see `lock_discarded_rows`).
+    Where reads take no locks, TRUNCATE and DROP also lock the rows that they discard (see `lock_discarded_rows`).
     """
-    discards_rows = block.reads_committed and isinstance(node, ast.Truncate | ast.Drop)
-    before = await block.tracking_catalog() if discards_rows else None
+    discards_rows = block.reads_snapshots and isinstance(node, ast.Truncate | ast.Drop)
+    before = await block.tracking_catalog() if discards_rows or block.has_one_snapshot else None
     outcome = await _ddl_in(session, node, source, block, params)
     if before is not None and outcome.catalog is not None:
-        await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
+        if discards_rows:
+            await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
+        elif block.hidden_indexes is not None:
+            await block.hidden_indexes.after_own_build(before, outcome.catalog)
     return Result(outcome.tag)
 
 

@@ -26,7 +26,7 @@ from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
 from txndb.sql.types.ordering import group_key
-from txndb.txn.api import Lock, Txn
+from txndb.txn.api import Lock, ReadView
 
 Entry = tuple[bool, Row]
 """An index entry: whether it belongs to a newly written row, which has to be checked, and its column values."""
@@ -53,9 +53,9 @@ class Exclusion:
             return None
         return self._prefix(values[: self._depth])
 
-    async def _entries(self, prefix: bytes, txn: Txn) -> list[tuple[bytes, Row]]:
+    async def _entries(self, prefix: bytes, view: ReadView) -> list[tuple[bytes, Row]]:
         start = prefix if self._depth else prefix + self._index.floor
-        pages = txn.scan(start, prefix_end(prefix), lock=Lock.SHARED)
+        pages = view.scan(start, prefix_end(prefix), lock=Lock.SHARED)
         count = len(self._tests)
         found = [(key, self._index.decode(value)[:count]) async for page in pages for key, value in page]
         return [pair for pair in found if None not in pair[1]]
@@ -63,14 +63,14 @@ class Exclusion:
     def _conflict(self, one: Row, other: Row) -> bool:
         return all(test(a, b) for test, a, b in zip(self._tests, one, other, strict=False))
 
-    async def refuses(self, row: Row, txn: Txn) -> bool:
+    async def refuses(self, row: Row, view: ReadView) -> bool:
         """Return whether inserting the row would violate the constraint. ON CONFLICT DO NOTHING asks this before it
         writes.
         """
         prefix = self._span(row)
         own = self._index.entry_values(row)
         return prefix is not None and any(
-            self._conflict(own, other) for _, other in await self._entries(prefix, txn)
+            self._conflict(own, other) for _, other in await self._entries(prefix, view)
         )
 
     async def check(self, rows: Rows, x: ExecContext) -> None:

@@ -8,21 +8,36 @@ A statement that chooses one row by its primary key reads and locks it with one 
 
 A large statement locks its rows in portions while it reads them. It goes on after it has found a changed row, so that
 it holds all its rows when it starts again.
+
+Snapshot isolation works the same way, except that every statement has the transaction's snapshot, and fails instead of
+starting again (rule I1).
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import chain, filterfalse
-from typing import Final
+from typing import Final, cast
 
-from txndb.errors import InternalError
+from txndb.errors import ConcurrentUpdateError, InternalError
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Rows
+from txndb.sql.executor.snapshot_isolation import require_same_keys
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
-from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
+from txndb.txn.api import (
+    KeyValue,
+    Lock,
+    ReadView,
+    ScanOptions,
+    Span,
+    SpanBatch,
+    TransactionSnapshotView,
+    Txn,
+    existence_key_of,
+)
 from txndb.txn.buffer.key_set import KeySet
 
 KeysOf = Callable[[Rows], list[bytes]]
@@ -49,18 +64,26 @@ class _Choice:
 class StatementView:
     """A statement's snapshot, with the transaction's own writes applied."""
 
-    def __init__(self, txn: Txn) -> None:
+    def __init__(self, txn: Txn, catalog: Catalog | None = None) -> None:
+        """`catalog` is needed under snapshot isolation."""
         self.txn = txn
-        self.snapshot = txn.unlocked_view(at_once=True)
+        self._catalog = catalog
+        self.snapshot = txn.unlocked_view(at_once=True) if txn.snapshot is None else txn.snapshot.view()
         self._choice: _Choice | None = None
         self._existence_keys: Spool[list[bytes]] | None = None
         self._held: dict[Lock, KeySet] = {}
         """The keys that the statement has locked, also before it restarted."""
 
     def restart(self) -> None:
-        """Move to a snapshot that has the newest version of every locked row."""
+        """Move to a snapshot that has the newest version of every locked row. Snapshot isolation cannot, and fails."""
+        if self.txn.snapshot is not None:
+            raise ConcurrentUpdateError
         self.snapshot = self.txn.unlocked_view(at_once=True)
         self._existence_keys = None
+
+    def lock_all_reads(self) -> None:
+        """Under snapshot isolation, make the statement lock what it reads (rule D11)."""
+        cast(TransactionSnapshotView, self.snapshot).locks_reads = True
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         values = await self.snapshot.get(keys)
@@ -107,7 +130,9 @@ class StatementView:
         Raise `RestartStatementError` if the locked row is newer than the snapshot.
         """
         snapshot_ts = self.snapshot.fix()
-        response = await self.txn.lock_if_matching(key, lock, snapshot_ts, program)
+        response = None
+        if self.txn.snapshot is None or self.snapshot.snapshot_of(key, existence_key_of(key)):
+            response = await self.txn.lock_if_matching(key, lock, snapshot_ts, program)
         if response is None:
             (value,) = await self.snapshot.get([key])
             return value, False
@@ -187,11 +212,16 @@ class StatementView:
             self._held[lock].add_all(keys)
             # Values are compared too, because timestamps can mislead if a clock is wrong (rule T5).
             if not choice.has_changed and values != list(map(seen.get, keys)):
-                choice.has_changed = await self._differ_from_snapshot(
-                    dict(zip(keys, values, strict=True)), seen
-                )
+                if lock is Lock.KEY_SHARE and txn.snapshot is not None:
+                    assert self._catalog is not None
+                    await require_same_keys(self._catalog, txn, keys)
+                else:
+                    newest = dict(zip(keys, values, strict=True))
+                    choice.has_changed = await self._differ_from_snapshot(newest, seen)
         if txn.newest_locked > (self.snapshot.timestamp or 0):
             choice.has_changed = True
+        if choice.has_changed and txn.snapshot is not None:
+            raise ConcurrentUpdateError
 
     async def _differ_from_snapshot(
         self, newest: dict[bytes, bytes | None], seen: dict[bytes, bytes]
@@ -213,5 +243,5 @@ class StatementView:
 
 
 def read_committed_view(view: ReadView) -> StatementView | None:
-    """Return the READ COMMITTED snapshot that a statement's view shows, or None if it has none."""
+    """Return the snapshot that a statement's view shows at READ COMMITTED or under snapshot isolation, or None."""
     return view if type(view) is StatementView else None

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from txndb.errors import (
+    ConcurrentUpdateError,
     FeatureNotSupportedError,
     LimitError,
     LockTimeoutError,
@@ -316,7 +317,7 @@ class CallStack:
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
                 if (
-                    block.reads_committed
+                    block.reads_snapshots
                     and block.txn is not None
                     and not self.session.queries.any_unfinished
                 ):
@@ -350,5 +351,5 @@ def in_use(what: str, table: str) -> SqlError:
     )
 
 
-_CATCHABLE: Final = (SqlError, FeatureNotSupportedError, LockTimeoutError)
+_CATCHABLE: Final = (SqlError, FeatureNotSupportedError, LockTimeoutError, ConcurrentUpdateError)
 _NOT_IN_FUNCTIONS: Final = (*TRANSACTION_CONTROL, ast.Copy)

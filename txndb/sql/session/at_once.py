@@ -10,7 +10,7 @@ On a saturated node, a statement by key first waits in the admission queue, and 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, cast
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
@@ -132,7 +132,9 @@ class AtOnce:
             return None, 0
         context.begin_statement(block, catalog, self._guard.began_us)
         context.label_locks(block, source.text)
-        view: KeyedView | None = None if block.reads_committed else block.txn or block.snapshot
+        view: KeyedView | None = None if block.reads_snapshots else block.txn or block.snapshot
+        if block.has_one_snapshot:
+            view = cast(KeyedView, block.statement_view())
         chosen: Executable | None = executable
         try:
             values = source.values(executable, params, context.env)

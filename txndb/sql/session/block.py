@@ -32,6 +32,7 @@ from txndb.sql.catalog.buckets import new_bucket_starts
 from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import write_changes
@@ -46,6 +47,7 @@ from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings, StoredValue
+from txndb.sql.session.snapshot_isolation import HiddenIndexes
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
 from txndb.txn.api import LockMark, ReadView, Snapshot, Span, Txn
@@ -53,7 +55,9 @@ from txndb.txn.api import LockMark, ReadView, Snapshot, Span, Txn
 T = TypeVar("T")
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
-"""The weak isolation levels. All other levels run with strict serializability."""
+"""The levels at which each statement has a snapshot of its own."""
+REPEATABLE_READ: Final = "repeatable read"
+"""The level that is either snapshot isolation (rule I1) or, like SERIALIZABLE, strict serializability."""
 ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without checking that the reads were
 consistent.
@@ -105,6 +109,8 @@ class Block:
         "deferred",
         "definitions",
         "explicit",
+        "has_one_snapshot",
+        "hidden_indexes",
         "isolation",
         "lease",
         "lock_wait_us",
@@ -112,7 +118,7 @@ class Block:
         "must_be_newest",
         "own_ddl",
         "pending_notifies",
-        "reads_committed",
+        "reads_snapshots",
         "releasing",
         "savepoints",
         "seen_s",
@@ -147,8 +153,11 @@ class Block:
         self.explicit = explicit
         self.isolation = ""
         """The requested isolation level, or "" if none was requested."""
-        self.reads_committed = False
-        """Whether each statement has a snapshot of its own."""
+        self.reads_snapshots = False
+        """Whether a read-write transaction reads without locks: at READ COMMITTED, or under snapshot isolation."""
+        self.has_one_snapshot = False
+        """Whether it runs under snapshot isolation, and so takes its snapshot at its first query."""
+        self.hidden_indexes: HiddenIndexes | None = None
         self.state = BlockState(may_yield=may_yield)
         self.writes_refused = False
         """Whether READ ONLY was set after the transaction had started as read-write. Its earlier writes are still
@@ -224,7 +233,7 @@ class Block:
         """Let a serializable transaction that has only read yield its locks, with its current delay (rule K10)."""
         if (
             self.state.has_only_read
-            and not self.reads_committed
+            and not self.reads_snapshots
             and self.txn is not None
             and self.lease is not None
         ):
@@ -271,10 +280,24 @@ class Block:
         return self.lease is not None and not self.lease.is_unused()
 
     def statement_view(self) -> ReadView:
-        """Return the view through which a new statement reads: its own snapshot under READ COMMITTED, else the
-        transaction's view.
+        """Return the view through which a new statement reads: a snapshot under READ COMMITTED and snapshot isolation,
+        else the transaction's view.
         """
-        return StatementView(self.txn) if self.reads_committed and self.txn is not None else self.view
+        if self.has_one_snapshot:
+            self._take_snapshot()
+        return (
+            StatementView(self.txn, self.catalog)
+            if self.reads_snapshots and self.txn is not None
+            else self.view
+        )
+
+    def _take_snapshot(self) -> None:
+        if self.snapshot is not None:
+            self.snapshot.fix()
+        elif self.txn is not None and self.txn.snapshot is None:
+            if self.lease is not None:
+                self.txn.follow(self.lease.not_before)  # The snapshot must show all that the catalog names.
+            self.hidden_indexes = HiddenIndexes(self.txn.take_snapshot())
 
     def must_lock_reads(self, plan: Plan) -> bool:
         """Whether the plan reads a table that this transaction has altered.
@@ -297,7 +320,11 @@ class Block:
 
     def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
         """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
-        if self.lease is None or table.id in self.uncached_references:
+        if (
+            self.lease is None
+            or table.id in self.uncached_references
+            or (self.has_one_snapshot and self.own_ddl)
+        ):
             return None
         return reference_tables.leased_view(self.services, self.lease, table, ordinary)
 
@@ -347,8 +374,8 @@ class Block:
             self.set_catalog(catalog.with_changes(tables, ()))
             lease.is_private = False
 
-    def set_isolation(self, level: str) -> None:
-        """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""
+    def set_isolation(self, level: str, postgres: PostgresVersion) -> None:
+        """Set the isolation level, as that version means it. Raise 25001 where PostgreSQL refuses the change."""
         if level == self.isolation:
             return
         if self.started:
@@ -362,11 +389,16 @@ class Block:
                 "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction",
             )
         self.isolation = level
+        self.has_one_snapshot = (
+            level == REPEATABLE_READ
+            and postgres.has_snapshot_isolation
+            and self.services.kv.version_in_use >= Since.SNAPSHOT_ISOLATION
+        )
         if self.txn is not None:
-            self.reads_committed = (
+            self.reads_snapshots = self.has_one_snapshot or (
                 level in WEAK_LEVELS and self.services.kv.version_in_use >= Since.READ_COMMITTED
             )
-            self.txn.waits.no_wound = self.reads_committed
+            self.txn.waits.no_wound = self.reads_snapshots
 
     def set_read_only(self, read_only: bool) -> None:
         """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""
@@ -407,7 +439,10 @@ class Block:
                 SqlState.PROGRAM_LIMIT_EXCEEDED,
                 f"a transaction may export at most {EXPORTED_SNAPSHOTS_MAX} snapshots",
             )
-        snapshot_ts = (self.snapshot or kv.snapshot()).fix()
+        if self.txn is not None and self.txn.snapshot is not None:
+            snapshot_ts = self.txn.snapshot.timestamp
+        else:
+            snapshot_ts = (self.snapshot or kv.snapshot()).fix()
         shared[identifier := f"{process_id:08X}-{snapshot_ts:016X}-1"] = snapshot_ts
         return identifier
 
@@ -463,7 +498,7 @@ class Block:
             if self.must_be_newest and not lease.is_newest():
                 await self.renew()
         elif self.lease is not None and self.lease.catalog is not self.base:
-            self._rebase(self.lease.catalog)
+            await self._rebase(self.lease)
         assert self.catalog is not None
         self.catalog.name_types()
         return self.catalog
@@ -542,10 +577,14 @@ class Block:
                 return
         self.lease = new_lease
         if new_lease.catalog is not self.base:
-            self._rebase(new_lease.catalog)
+            await self._rebase(new_lease)
 
-    def _rebase(self, catalog: Catalog) -> None:
-        """Reapply the transaction's DDL to a newer catalog, in which everything that the DDL read is unchanged."""
+    async def _rebase(self, lease: CatalogLease) -> None:
+        """Reapply the transaction's DDL to the lease's newer catalog, in which all that the DDL read is unchanged."""
+        if self.hidden_indexes is not None:
+            await self.hidden_indexes.load_catalog(self.services)
+            self.hidden_indexes.follow(lease.catalog)
+        catalog = lease.catalog
         before = self.base
         self.base = catalog
         assert before is not None and self.catalog is not None

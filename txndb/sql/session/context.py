@@ -30,7 +30,7 @@ from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
-from txndb.sql.session.block import WEAK_LEVELS, Block, reading
+from txndb.sql.session.block import REPEATABLE_READ, WEAK_LEVELS, Block, reading
 from txndb.sql.session.identity import Identity
 from txndb.sql.session.notices import Notices
 from txndb.sql.session.notifications import Inbox
@@ -97,8 +97,8 @@ class SessionContext:
         """Whether transactions are read-only by default."""
         self.isolation = ""
         """The default isolation level."""
-        self.reads_committed = False
-        """Whether the default isolation level is READ COMMITTED or READ UNCOMMITTED."""
+        self.reads_snapshots = False
+        """Whether the default isolation level is READ COMMITTED, READ UNCOMMITTED or snapshot isolation."""
         self.may_batch = False
         """Whether the settings allow shortcuts: batches, sets and the functions of statements by key."""
         self._tracking_catalog = self.functions.catalog
@@ -154,7 +154,9 @@ class SessionContext:
         self.timeouts = Timeouts(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
-        self.reads_committed = self.isolation in WEAK_LEVELS
+        self.reads_snapshots = self.isolation in WEAK_LEVELS or (
+            self.isolation == REPEATABLE_READ and self.info.postgres.has_snapshot_isolation
+        )
         self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
         self.flow.is_routed = settings.get("txndb.node") != "0"
         self.env.zone = session_zone(settings.get("TimeZone"))

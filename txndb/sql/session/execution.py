@@ -85,12 +85,21 @@ class Execution:
             block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
         if executable.locked_references and executes:
             block.bypass_cache(executable.locked_references, writes=executable.writes_references)
-        exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
-        if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):
-            exec_context.view = block.view
+        if block.own_ddl and block.must_lock_reads(plan):
+            self._lock_all_reads()
         self._may_restart = plan.skips_locked or (
             plan.rechecks_rows and type(exec_context.view) is StatementView
         )
+
+    def _lock_all_reads(self) -> None:
+        x = self.exec_context
+        statement_view = read_committed_view(x.view)
+        if statement_view is not None and self.block.has_one_snapshot:
+            statement_view.lock_all_reads()
+            return
+        x.work.locks_all_reads = True
+        if statement_view is not None:
+            x.view = self.block.view
 
     def run(self, work: Work[T]) -> Coroutine[Any, Any, T]:
         """Run the statement through `work`, such as `Executable.run`, and restart it as often as necessary."""

@@ -22,7 +22,12 @@ T = TypeVar("T")
 
 
 def may_run_by_key(context: SessionContext, block: Block, executable: Executable) -> bool:
-    """Whether a plan may run as its function. After DDL, a transaction needs further locks (rule D11)."""
+    """Whether a plan may run as its function. After DDL, a transaction needs further locks (rule D11).
+
+    Under snapshot isolation, writes need further checks (rule I1).
+    """
+    if block.has_one_snapshot and not executable.read_only:
+        return False
     return executable.may_run_by_key and context.may_batch and not block.own_ddl
 
 

@@ -19,7 +19,14 @@ from functools import partial
 from traceback import clear_frames
 from typing import Final, TypeVar, cast
 
-from txndb.errors import InternalError, OverloadedError, RetryError, TransactionTooLongError, TxndbError
+from txndb.errors import (
+    ConcurrentUpdateError,
+    InternalError,
+    OverloadedError,
+    RetryError,
+    TransactionTooLongError,
+    TxndbError,
+)
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
@@ -124,7 +131,7 @@ class Transactions:
         )
         block.counts = self.context.services.statements.transactions[self.context.info.database_id]
         block.writes_refused = needs_snapshot_per_statement
-        block.set_isolation(level)
+        block.set_isolation(level, self.context.info.postgres)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
         if not read_only:
             self._retry_count = 0 if age is None else min(self._retry_count + 1, YIELD_DELAY_STEPS_MAX)
@@ -310,7 +317,8 @@ class Transactions:
             isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry
         ):
             self.keep_age(block)
-        block.state.fail(may_recover=block.explicit and bool(block.savepoints) and not is_conflict)
+        has_lost_locks = is_conflict and not isinstance(error, ConcurrentUpdateError)
+        block.state.fail(may_recover=block.explicit and bool(block.savepoints) and not has_lost_locks)
         if not block.explicit:
             await self.drop_implicit()
         elif block.state.is_aborted:

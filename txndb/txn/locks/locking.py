@@ -150,6 +150,8 @@ class Locker:
             lock >= Lock.EXCLUSIVE and footprint.not_exclusive(keys)
         ):
             return False
+        if 0 < self.attempt.bounds.snapshot_ts < footprint.cache.newest:
+            return False  # Snapshot isolation needs the exact timestamps of these keys (rule I1).
         read_into.update(zip(keys, map(cached.__getitem__, keys), strict=True))
         self.record_version(footprint.cache.newest)
         return True

@@ -55,8 +55,11 @@ class ChildSearch:
         self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool = False
     ) -> AsyncIterator[tuple[TableSearch, Rows]]:
         """Yield the children of these keys with their table. With `needs_one`, the caller stops at the first."""
+        snapshot = txn_of(x).snapshot
         for table in self.tables.values():
             async for rows in table.find(removed, x, lock, needs_one=needs_one):
+                if snapshot is not None and lock is Lock.EXCLUSIVE:
+                    await snapshot.require_unchanged(table.codec.primary.unique_keys(rows))
                 yield table, rows
 
     def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:

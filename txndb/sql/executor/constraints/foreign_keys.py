@@ -10,6 +10,7 @@ Invariants:
 2. Until a foreign key is committed, its checks lock the parent's key itself. Other transactions do not know the
    constraint yet, and so may remove the key without locking its existence key (rule D11).
 3. A parent in a reference table needs no lock, because the catalog lease keeps it until the commit (rule N9).
+4. Under snapshot isolation, a parent must also be in the snapshot, and must not have been removed since (rule I1).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from txndb.errors import InternalError, SqlError, sql_error
+from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import KEY_BYTES_MAX
@@ -341,29 +342,46 @@ async def check_children(
     places: dict[bytes, bytes] = {}
     children: list[dict[bytes, Row]] = []
     missing_keys: set[bytes] = set()
+    invisible_keys: set[bytes] = set()
+    snapshot = txn.snapshot if catalog is None else None
     for reference in references:
         rows = reference.rows_to_check(old, new)
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
         children.append(rows_by_key)
         own_places = reference.places_of(rows_by_key, catalog or x.catalog)
+        if snapshot is not None and own_places:
+            values = await snapshot.view().get(own_places)
+            invisible_keys.update(
+                key for key, value in zip(rows_by_key, values, strict=True) if value is None
+            )
         if own_places and not locks_keys and (leased := _leased_parents(reference, x)) is not None:
             values = await leased.get(own_places)
             missing_keys.update(key for key, value in zip(own_places, values, strict=True) if value is None)
-        elif locks_keys or len(new) >= REMEMBERED_ROWS_MIN:
+        elif locks_keys or len(new) >= REMEMBERED_ROWS_MIN or snapshot is not None:
             places.update(zip(rows_by_key, own_places, strict=True))
         else:
             places.update(reference.unprotected(list(rows_by_key), own_places, txn))
+    if invisible_keys:
+        raise _first_violation(references, old, new, invisible_keys, x.env)
     parents: dict[bytes, bytes | None]
     if not places:
         parents = {}
     elif locks_keys:
         parents = dict(zip(places, await txn.get(list(places.values()), Lock.SHARED), strict=True))
+    elif snapshot is not None:
+        own_writes = txn.buffered(list(places.values()))
+        places = {key: place for key, place in places.items() if place not in own_writes}
+        parents = await _read_parents(places, txn)
+        # Whoever removes a referenced key also deletes its existence key.
+        await snapshot.require_unchanged(list(map(existence_key_of, places)), Lock.SHARED)
     elif len(new) >= REMEMBERED_ROWS_MIN or x.work.locked_parents:
         parents = await _read_unknown_parents(places, x)
     else:
         places = await _doubtful_parents(places, txn)
         parents = await _read_parents(places, txn) if places else {}
     if missing_keys or None in parents.values():
+        if snapshot is not None:
+            raise ConcurrentUpdateError
         missing_keys.update(key for key, value in parents.items() if value is None)
         raise _first_violation(references, old, new, missing_keys, x.env)
     if parents and locks_keys and catalog is None:

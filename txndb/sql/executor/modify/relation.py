@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from itertools import groupby
 
-from txndb.errors import InternalError, SqlError, sql_error
+from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
@@ -189,15 +189,22 @@ class ResultRelation:
             value = _current_value(key, txn, locked)
             if value is None:
                 continue
+            row_key = key if index.primary else self.codec.row_key(index, value)
             if not conflict.updates:
+                if txn.snapshot is not None and await txn.snapshot.has_changes_in(row_key, row_key + b"\0"):
+                    raise ConcurrentUpdateError
                 return row
             if not index.primary:
-                (value,) = await txn.get([self.codec.row_key(index, value)], Lock.EXCLUSIVE)
+                (value,) = await txn.get([row_key], Lock.EXCLUSIVE)
                 if value is None:
                     raise InternalError(f"index {index.index.name} has an entry that points to a missing row")
+            if txn.snapshot is not None:
+                await txn.snapshot.require_unchanged([row_key])
             return self.codec.decode(value)
         for exclusion in self._exclusions:
             if await exclusion.refuses(row, txn):
+                if txn.snapshot is not None and not await exclusion.refuses(row, txn.snapshot.view()):
+                    raise ConcurrentUpdateError
                 return row  # Only DO NOTHING has such arbiters.
         return None
 
@@ -218,6 +225,10 @@ class ResultRelation:
                 for index, key in conflict_keys(row, self.non_arbiters):
                     if _current_value(key, txn, locked) is not None:
                         raise unique_violation(codec, index.index, row, x.env)
+                if txn.snapshot is not None:
+                    await txn.snapshot.require_unchanged(
+                        [key for _, key in conflict_keys(row, self.unique) if key in locked]
+                    )
                 write_row(codec, txn, row)
                 stored = row
             elif not conflict.updates:

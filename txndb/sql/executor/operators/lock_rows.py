@@ -2,7 +2,7 @@
 
 So a worker takes the first free job of a queue and leaves the others free, whatever the query's order. A row that has
 changed since it was chosen may no longer qualify. SKIP LOCKED skips it if there are enough other rows. Otherwise the
-whole statement starts again, and keeps the locks that it has (rule K11).
+whole statement starts again, and keeps the locks that it has (rule K11). Under snapshot isolation, it fails (rule I1).
 
 Only the scans of the tables that the clause names read without locks (`locking_scan.ScanLocking`). At SERIALIZABLE that
 is allowed only for SKIP LOCKED (rule K8), so there the scans of a table with NOWAIT lock their own rows.
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
-from txndb.errors import InternalError
+from txndb.errors import ConcurrentUpdateError, InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.query.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
@@ -24,6 +24,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
+from txndb.sql.executor.snapshot_isolation import require_same_keys
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import table_codec
@@ -64,6 +65,12 @@ class LockedTable:
                     claims[at] = min(
                         [Claim.OWN, *await txn.claim(existence_keys([value]), Lock.EXCLUSIVE, since)]
                     )
+        if txn.snapshot is not None and Claim.CHANGED in claims:
+            if self.lock is not Lock.KEY_SHARE:
+                raise ConcurrentUpdateError
+            changed_keys = [key for key, claim in zip(keys, claims, strict=True) if claim is Claim.CHANGED]
+            await require_same_keys(catalog, txn, changed_keys)
+            claims = [Claim.OWN if claim is Claim.CHANGED else claim for claim in claims]
         if self.nowait and Claim.TAKEN in claims:
             raise row_is_locked(self.table)
         return claims

@@ -2,7 +2,8 @@
 `RowWriter`, which checks the unique keys and maintains the indexes.
 
 Invariants:
-1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of a batch (rule K2).
+1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of a batch (rule K2). Under
+   snapshot isolation, it must not have been freed since the snapshot either (rule I1).
 2. No batch is buffered before these checks have passed. The error is that of the first row that fails, as if rows
    were checked and written one by one (PostgreSQL's way).
 3. An index entry is written with its row, unless its bytes are unchanged. Comparing values would not be enough: 1.0 =
@@ -358,6 +359,8 @@ class RowWriter:
                 await txn.prefetch(keys, parents)
         values = await txn.get(keys, Lock.EXCLUSIVE)
         if values.count(None) == len(keys) == len(set(keys)):
+            if txn.snapshot is not None:
+                await txn.snapshot.require_unchanged(keys)
             return
         taken_keys = {key for key, value in zip(keys, values, strict=True) if value is not None}
         for position, row in enumerate(rows):
@@ -522,3 +525,5 @@ async def _check_moves(codec: TableCodec, x: ExecContext, old: Rows, new: Rows, 
             if key in taken:
                 raise unique_violation(codec, index.index, new[i], x.env)
             taken.add(key)
+    if txn.snapshot is not None:
+        await txn.snapshot.require_unchanged(keys)

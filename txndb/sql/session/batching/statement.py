@@ -122,7 +122,7 @@ class BatchedStatement:
         self.source = source
         self._client_params = params
         self.on_end = on_end
-        self.no_wound = context.reads_committed
+        self.no_wound = context.reads_snapshots
         self.holder: Holder | None = None
         self.age: Age | None = None
         """The statement's wound-wait priority, taken from the first batch that it was removed from. Its retries keep

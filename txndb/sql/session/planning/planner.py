@@ -297,7 +297,7 @@ class Planner:
         try:
             node = self.node(source)
             _declare_parameters(bind_context, source, node)
-            may_lock_reads = block.explicit and not (block.reads_committed or block.read_only)
+            may_lock_reads = block.explicit and not (block.reads_snapshots or block.read_only)
             first_values = None if may_lock_reads else source.plain_values
             plan = plan_statement(bind_context, node, to_run=to_run, first_values=first_values)
             if source.folded is not None and len(bind_context.bound_lists) < len(source.folded.row_lists):
