@@ -53,6 +53,11 @@ _CHANGES: Final = (
     "MERGE INTO books.entry USING (SELECT {k} AS key) s ON k = key "
     "WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (key, {n} % 6)",
 )
+_NEWER_MERGE: Final = (
+    "WITH m AS (MERGE INTO books.shown USING (SELECT {k} AS key) s ON k = key WHEN MATCHED THEN UPDATE SET n = {n} % 6 "
+    "WHEN NOT MATCHED BY SOURCE AND k = {k} + 1 THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (key, 1) "
+    "RETURNING merge_action(), old.n AS was, new.n) TABLE m"
+)
 _DEFINITIONS: Final = (
     (_STAMP, _RESTAMP),
     (_STAMP, _RESTAMP),
@@ -94,6 +99,7 @@ class Books:
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
+        self._merge_rng = Random(rng.getstate()[1][1])  # Drawing a seed would change the other operations.
         self.problems: list[str] = []
 
     def _drawn(self, statements: Sequence[str]) -> list[str]:
@@ -112,6 +118,10 @@ class Books:
         rng = self.rng
         defines = rng.random() < _DEFINING
         statements = self._drawn(rng.choice(_DEFINITIONS) if defines else [rng.choice(_CHANGES)])
+        if statements[0].startswith("MERGE") and self._merge_rng.random() < 0.3:
+            statements = [
+                _NEWER_MERGE.format(k=self._merge_rng.randrange(_KEYS), n=self._merge_rng.randrange(100))
+            ]
         begin = "BEGIN" if defines else rng.choice(("", "BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
 
         async def perform() -> None:

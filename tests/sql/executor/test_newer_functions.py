@@ -26,6 +26,11 @@ def row(connection, query):
         ("random(numeric, numeric)", "random(1, 2)"),
         ("reverse(bytea)", "reverse('a'::bytea)"),
         ("int4(bytea)", "int4('a'::bytea)"),
+        ("json_value(text, text)", "json_value('{}', '$')"),
+        ("json_array(int, int, int)", "json_array(1, 2, 3)"),
+        ("json_arrayagg(int)", "json_arrayagg(1)"),
+        ("json_table(int)", "json_table(1)"),
+        ("merge_action()", "merge_action()"),
         ("any_value(int)", "any_value(1)"),
         ("pg_input_is_valid(text, text)", "pg_input_is_valid('1', 'int')"),
         (
@@ -39,6 +44,21 @@ def test_users_function_takes_precedence_over_a_newer_builtin(connection, signat
     connection.execute(f"CREATE TABLE t (k int); CREATE VIEW v AS SELECT k, {call} AS made FROM t")
     assert row(connection, f"SELECT {call}") == ("mine",)
     assert row(connection, "INSERT INTO v VALUES (1) RETURNING made") == ("mine",)
+
+
+def test_clauses_select_the_builtin_beside_a_users_function(connection):
+    connection.execute("CREATE FUNCTION json_value(text, text) RETURNS text RETURN 'mine'")
+    assert row(connection, "SELECT json_value('[7]', '$[0]' RETURNING int)") == (7,)
+
+
+def test_old_and_new_remain_the_variables_of_a_trigger_function(connection):
+    connection.execute("CREATE TABLE t (n int); CREATE TABLE log (n int)")
+    connection.execute(
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
+        "INSERT INTO log VALUES (100) RETURNING new.n + 1 INTO new.n; RETURN new; END $$"
+    )
+    connection.execute("CREATE TRIGGER f BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION f()")
+    assert row(connection, "INSERT INTO t VALUES (1) RETURNING n") == (2,)
 
 
 def test_older_overload_keeps_its_precedence(connection):
@@ -63,6 +83,13 @@ GATED_QUERIES = (
     "SELECT to_bin(1)",
     "SELECT any_value(1)",
     "SELECT 1::bytea",
+    "SELECT '1' IS JSON",
+    "SELECT json_object('a': 1)",
+    "SELECT json_value('1', '$')",
+    "SELECT * FROM json_table('1', '$' COLUMNS (a int))",
+    "DELETE FROM t RETURNING old.k",
+    "MERGE INTO t USING (SELECT) s ON true WHEN NOT MATCHED BY SOURCE THEN DELETE",
+    "WITH m AS (MERGE INTO t USING (SELECT) s ON true WHEN MATCHED THEN DELETE) SELECT",
     "SELECT pg_input_is_valid('1', 'int')",
     "SELECT regexp_like(string => 'a', pattern => 'a')",
 )

@@ -83,3 +83,9 @@ def test_invalid_or_unsupported_form_is_refused(connection, statement, sqlstate)
     with pytest.raises(txndb.Error) as caught:
         connection.execute(statement)
     assert caught.value.sqlstate == sqlstate
+
+
+def test_explain_shows_a_generic_plan_and_the_size_of_the_output(connection):
+    assert "(k = $1)" in str(rows(connection, "EXPLAIN (GENERIC_PLAN) SELECT * FROM parent WHERE k = $1"))
+    query = "EXPLAIN (ANALYZE, SERIALIZE, TIMING OFF) SELECT repeat('x', 1018) FROM generate_series(1, 3)"
+    assert ("Serialization: output=3kB  format=text",) in rows(connection, query)

@@ -23,6 +23,14 @@ _SHIFTS_RELIED_ON = [
     ("ON", "<distinct : DISTINCT>"),
     # In ((SELECT 1)), the parentheses belong to the query, not to an expression.
     ("RPAR", "<primary : query_parens>"),
+    # In the arguments of a call, these words continue IS JSON.
+    *(("VALUE", f"<suffix : IS {no}JSON>") for no in ("", "NOT ")),
+    *(
+        (word, f"<suffix : IS {no}JSON{kind}>")
+        for word in ("WITHOUT", "WITH_UNIQUE_LA")
+        for no in ("", "NOT ")
+        for kind in ("", " json_kind")
+    ),
 ]
 
 
@@ -43,10 +51,10 @@ def test_grammar_has_only_the_expected_shift_reduce_conflicts(caplog: pytest.Log
     finally:
         logger.removeHandler(caplog.handler)
         logger.setLevel(level)
-    texts = list(dict.fromkeys(r.getMessage() for r in caplog.records))
+    texts = [record.getMessage() for record in caplog.records]
     terminals = [t.split()[4].rstrip(":") for t in texts if t.startswith("Shift/Reduce")]
     rules = [t.removeprefix(" * ") for t in texts if t.startswith(" * ")]
-    assert sorted(zip(terminals, rules, strict=True)) == sorted(_SHIFTS_RELIED_ON)
+    assert set(zip(terminals, rules, strict=True)) == set(_SHIFTS_RELIED_ON)
     stored = lalr.load()
     assert len(tables.actions) == len(stored.actions)
     assert set(tables.rules) == set(stored.rules)

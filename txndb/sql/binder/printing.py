@@ -15,7 +15,7 @@ from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions import function_exists, is_aggregate
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
-from txndb.sql.functions.registry import FUNCTION_EXTENSIONS
+from txndb.sql.functions.registry import FUNCTION_EXTENSIONS, SPECIAL_FORMS
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse, quote_literal
 from txndb.sql.parse.walk import nodes_in, transform_tree
@@ -62,7 +62,7 @@ class SqlRestorer(Restorer):
         if schema not in self._path:
             return schema, name
         if isinstance(found, FunctionDesc):
-            hidden = function_exists(name) or is_aggregate(name)
+            hidden = function_exists(name) or is_aggregate(name) or name in SPECIAL_FORMS
             hidden |= any(other.schema_id != found.schema_id for other in self._visible_functions(name))
         else:
             earlier = catalog.schemas_named(here, self._path[: self._path.index(schema)])

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.releases.versions import BINARY_VERSION
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sql.binder.definitions.resolver import Resolver, list_node
 from txndb.sql.binder.privileges import RelationPrivileges, RequiredPrivileges
 from txndb.sql.bridge import yield_point
@@ -141,6 +141,7 @@ class BindsExprs(Protocol):
     def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]: ...
     def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr: ...
     def in_domain(self, value: Expr, domain_id: int) -> Expr: ...
+    def meets_domain(self, value: Expr, domain_id: int) -> Expr: ...
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]: ...
     def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col: ...
     def take_applies(self, plan: Logical) -> Logical: ...
@@ -356,8 +357,8 @@ class BindContext:
         """Bring the CTEs of a query's WITH clause into scope."""
         names: set[str] = set()
         for table in tables:
-            if isinstance(cast(ast.Statement, table.query), ast.Merge):
-                raise FeatureNotSupportedError("MERGE not supported in WITH query", position=table.pos)
+            if isinstance(table.query, ast.Merge):
+                self.check_storable("MERGE in WITH", Since.NEWER_EXPRESSIONS)
             if table.name in names:
                 raise sql_error(
                     SqlState.DUPLICATE_ALIAS,

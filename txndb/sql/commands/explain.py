@@ -28,8 +28,10 @@ from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Report, Style, format_report, milliseconds
 from txndb.sql.explain.instrumentation import Instrumentation
 from txndb.sql.explain.nodes import Node
+from txndb.sql.explain.serialization import Serialization
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.physical import ColumnarChoice, Plan, Root
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
 from txndb.sql.session.block import Block
@@ -43,7 +45,10 @@ from txndb.sql.session.statement_stats import TEXT_CHARS
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
 _COLUMN_OIDS: Final = {"text": TEXT_OID, "yaml": TEXT_OID, "json": 114, "xml": TEXT_OID}
-_SWITCHES: Final = words("analyze verbose costs settings buffers wal timing summary trace")
+_SWITCHES: Final = words(
+    "analyze verbose costs settings buffers wal timing summary trace generic_plan memory"
+)
+_SERIALIZATIONS: Final = {"text": "text", "binary": "binary", "none": "", "off": ""}
 
 
 class Options(NamedTuple):
@@ -55,10 +60,12 @@ class Options(NamedTuple):
     settings: bool
     summary: bool
     trace: bool
+    generic_plan: bool
+    serialize: str
 
 
 def _options(node: ast.Explain) -> Options:
-    check_options("EXPLAIN", node.options, _SWITCHES | {"format"})
+    check_options("EXPLAIN", node.options, _SWITCHES | {"format", "serialize"})
     for option in node.options:
         if option.name == "format" and option.value is None:
             raise sql_error(SqlState.SYNTAX_ERROR, "format requires a parameter")
@@ -67,34 +74,61 @@ def _options(node: ast.Explain) -> Options:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=option.pos)
     given = {one.name: bool(boolean(one.value or "on")) for one in node.options if one.name in _SWITCHES}
     analyze = given.get("analyze", False)
-    for name in ("wal", "timing", "trace"):
+    serialize = ""
+    for option in (one for one in node.options if one.name == "serialize"):
+        if (option.value or "text") not in _SERIALIZATIONS:
+            message = f'unrecognized value for EXPLAIN option "serialize": "{option.value}"'
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=option.pos)
+        serialize = _SERIALIZATIONS[option.value or "text"]
+        given["serialize"] = bool(serialize)
+    if analyze and given.get("generic_plan"):
+        message = "EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together"
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
+    for name in ("wal", "timing", "trace", "serialize"):
         if given.get(name) and not analyze:
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE, f"EXPLAIN option {name.upper()} requires ANALYZE"
             )
     on = (dict.fromkeys(_SWITCHES, False) | {"costs": True, "timing": analyze, "summary": analyze}) | given
     style = Style(on["costs"], on["verbose"], on["timing"])
-    return Options(_format_of(node), style, analyze, on["settings"], on["summary"], on["trace"])
+    return Options(
+        _format_of(node),
+        style,
+        analyze,
+        on["settings"],
+        on["summary"],
+        on["trace"],
+        on["generic_plan"],
+        serialize,
+    )
 
 
 class _Explainer(Destination[None]):
     """Describes, and with ANALYZE runs, the plan that the session has chosen for a statement."""
 
     tree: Node
+    serialization: Serialization | None = None
 
     def __init__(self, session: Session, options: Options) -> None:
         self.executes = options.analyze
         self.times_us: dict[str, int] = {}
         self._options = options
         self._now_us = session.services.wall_us
-        self._is_generic = session.context.info.planner_settings.plan_cache_mode == "force_generic_plan"
+        self._is_generic = (
+            options.generic_plan
+            or session.context.info.planner_settings.plan_cache_mode == "force_generic_plan"
+        )
         self._began_us = self._now_us()
 
     async def receive(self, execution: Execution) -> None:
         await execution.run(partial(self._explain, execution))
 
     async def _explain(self, execution: Execution, x: ExecContext) -> None:
-        chosen = await execution.executable.for_execution(x)
+        chosen = (
+            execution.executable
+            if self._options.generic_plan
+            else await execution.executable.for_execution(x)
+        )
         self.times_us.setdefault("Planning Time", max(0, self._now_us() - self._began_us))
         if not self.executes:
             self.tree = await self._expected(chosen, x)
@@ -108,7 +142,9 @@ class _Explainer(Destination[None]):
         roots = (root.columnar, root.on_rows) if isinstance(root, ColumnarChoice) else (root,)
         trees = [await self._described(replace(plan, root=one), x) for one in roots]
         began_us = self._now_us()
-        await measured.run(x)
+        if self._options.serialize:
+            self.serialization = Serialization(plan, self._options.serialize, x.env, self._now_us)
+        await measured.run(x, self.serialization.receive if self.serialization else None)
         self.times_us["Execution Time"] = max(0, self._now_us() - began_us)
         outcome = x.work.columnar if isinstance(root, ColumnarChoice) else plan.why_rows
         self.tree = _with_outcome(trees[-1 if isinstance(outcome, str) else 0], root, outcome)
@@ -126,7 +162,9 @@ class _Explainer(Destination[None]):
         root = shown = chosen.plan.root
         outcome: list[int] | str = chosen.plan.why_rows
         stages: dict[int, list[StageReport]] = {}
-        if isinstance(root, ColumnarChoice) and isinstance(chosen.operator, columnar.ColumnarChoice):
+        if isinstance(root, ColumnarChoice) and self._options.generic_plan:
+            shown, outcome = root.on_rows, "a generic plan has no parameter values"
+        elif isinstance(root, ColumnarChoice) and isinstance(chosen.operator, columnar.ColumnarChoice):
             try:
                 parts = await chosen.operator.translate(x, counts=False)
                 stages = {part.number: stage_reports(part.stages) for part in parts if part.read.spread}
@@ -168,6 +206,10 @@ async def explain_statement(
         async with session.context.using_newest_catalog(block) as catalog:
             session.context.info.acl_checker(catalog).must_be_superuser("trace a statement")
     inner, values = await _explained(session, node, source, params, block)
+    if options.generic_plan and not values:  # The plan reads no parameters, but each must have a place.
+        inner.params_absent = False
+        inner.kinds = (*inner.kinds, "generic")
+        values = [None] * max((one.index for one in nodes_in(node) if isinstance(one, ast.Param)), default=0)
     explainer = _Explainer(session, options)
     settings = _changed_settings(session) if options.settings else None
     work = partial(session.runner.run, inner, values, block, explainer)
@@ -177,7 +219,10 @@ async def explain_statement(
     else:
         await work()
     times = {name: milliseconds(us) for name, us in explainer.times_us.items() if options.summary}
-    report = Report(explainer.tree, settings, times, trace)
+    sent = (
+        explainer.serialization.properties(timing=options.style.timing) if explainer.serialization else None
+    )
+    report = Report(explainer.tree, settings, times, trace, sent)
     lines = format_report(report, options.format, options.style)
     return Result("EXPLAIN", explain_columns(node), [(line,) for line in lines])
 

@@ -10,7 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 
 _BOOLEANS: Final = ("true", "false", "on", "off", "1", "0")
-_VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")
+_VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit", "serialize")
 
 
 def check_options(what: str, options: Sequence[ast.UtilityOption], known: frozenset[str]) -> None:

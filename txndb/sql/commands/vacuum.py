@@ -30,7 +30,7 @@ from txndb.sql.statistics.summary import Vacuumed
 _ANALYZE_OPTIONS: Final = words("verbose skip_locked buffer_usage_limit")
 _VACUUM_OPTIONS: Final = _ANALYZE_OPTIONS | words(
     "full freeze analyze disable_page_skipping index_cleanup process_toast truncate parallel "
-    "purge_dropped ignore_protection"
+    "process_main skip_database_stats only_database_stats purge_dropped ignore_protection"
 )
 
 Target = tuple[TableDesc, Sequence[str]]
@@ -51,6 +51,15 @@ async def vacuum(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "ANALYZE option must be specified when a column list is provided"
         )
+    if switches.get(
+        "only_database_stats"
+    ):  # PostgreSQL only updates the oldest transaction id, which txndb lacks.
+        if node.targets or analyzes:
+            raise sql_error(
+                SqlState.FEATURE_NOT_SUPPORTED,
+                "ONLY_DATABASE_STATS cannot be combined with tables or ANALYZE",
+            )
+        return Result(tag)
     if switches.get("purge_dropped") or switches.get("ignore_protection"):
         if node.targets or analyzes or not switches.get("purge_dropped"):
             raise sql_error(
@@ -137,8 +146,9 @@ def _targets(
         found = [(t, ()) for t in tables if not catalog.is_temporary(t) or (own and t.schema_id == own.id)]
     for target in named:
         if (table := _named_table(session, catalog, target.table, verb)) is not None:
+            recurses = not target.table.only if info.postgres.major >= 18 else table.strategy
             found += [
-                (one, target.columns) for one in (hierarchy_of(catalog, table) if table.strategy else [table])
+                (one, target.columns) for one in (hierarchy_of(catalog, table) if recurses else [table])
             ]
     may = info.acl_checker(catalog)
     allowed = []

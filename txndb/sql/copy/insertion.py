@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from operator import add
+from typing import NoReturn
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import column_type, is_rowid
 from txndb.sql.catalog.virtual import session_of
@@ -12,13 +16,16 @@ from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, Let, Param, columns_of, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import BOOL
 
 
-def insert_statement(table: ast.Name, columns: tuple[str, ...], position: int = 0) -> ast.Insert:
-    """Return an INSERT of one row of parameters."""
+def insert_statement(
+    table: ast.Name, columns: tuple[str, ...], position: int = 0, *, with_defaults: bool = False
+) -> ast.Insert:
+    """Return an INSERT of one row of parameters. `with_defaults` adds a second row, of DEFAULT."""
     row = tuple(ast.Param(index=i) for i in range(1, len(columns) + 1))
     return ast.Insert(
         table=table,
@@ -26,7 +33,9 @@ def insert_statement(table: ast.Name, columns: tuple[str, ...], position: int = 
         columns=columns,
         column_positions=(0,) * len(columns),
         overriding="SYSTEM",
-        source=ast.Query(body=ast.Values(rows=(row,))),
+        source=ast.Query(
+            body=ast.Values(rows=(row, (ast.Default(),) * len(row)) if with_defaults else (row,))
+        ),
         pos=position,
     )
 
@@ -46,6 +55,29 @@ def stored_cells(plan: InsertPlan) -> list[Expr]:
     return cells
 
 
+def _without_default(column: str) -> NoReturn:
+    detail = f'Column "{column}" has no default value.'
+    raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, "unexpected default marker in COPY data", detail=detail)
+
+
+def copied_cells(plan: InsertPlan, count: int) -> list[Expr]:
+    """Return `stored_cells` for `count` columns. If the plan has defaults, flags after those columns select them."""
+    cells = stored_cells(plan)
+    assert isinstance(plan.source, ConstantRows)
+    for defaults in plan.source.exprs[1:]:
+        for position, default in enumerate(defaults):
+            for at in columns_of(cells[position]):
+                unchecked = default
+                while isinstance(unchecked, Let):
+                    unchecked = unchecked.value
+                chosen = default
+                if isinstance(unchecked, Const) and unchecked.value is None:
+                    fail = partial(_without_default, plan.table.column_at(position).name)
+                    chosen = Call(default.type, "no default", (), fail, volatility="v")
+                cells[position] = Case(default.type, ((Col(BOOL, count + at), chosen),), cells[position])
+    return cells
+
+
 def stored_rows(found: Executable) -> Batch:
     """Return a function that turns parsed COPY rows into stored rows, with defaults for the omitted columns.
 
@@ -55,7 +87,9 @@ def stored_rows(found: Executable) -> Batch:
     plan = found.plan.root
     assert isinstance(plan, InsertPlan)
     count = len(found.param_types)
-    cells = stored_cells(plan)
+    cells = copied_cells(plan, count)
+    assert isinstance(plan.source, ConstantRows)
+    count *= len(plan.source.exprs)
     gen = Codegen({at: at for at in range(count + 1)}, 0)
     rowid = next(filter(is_rowid, plan.table.columns), None)
     if rowid is None:

@@ -31,6 +31,10 @@ class Layout(msgspec.Struct, frozen=True):
     force_quote: tuple[bool, ...] = ()
     force_not_null: tuple[bool, ...] = ()
     force_null: tuple[bool, ...] = ()
+    default: str | None = None
+    skips_bad_rows: bool = False
+    has_csv_end_marker: bool = True
+    """Whether a line of a backslash and a dot ends CSV data, as it does before PostgreSQL 18."""
 
 
 def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], table: Sequence[str]) -> Layout:
@@ -59,6 +63,8 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
     quote = options.quote if options.quote is not None else '"'
 
     def forced(word: str, names: tuple[str, ...]) -> tuple[bool, ...]:
+        if names == ("*",):
+            return (True,) * len(columns)
         for at, name in enumerate(names):
             if name not in table:
                 message = f'column "{name}" of relation "{node.table}" does not exist'
@@ -74,7 +80,6 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
                 )
         return tuple(column in names for column in columns)
 
-    all_quoted = options.force_quote == ("*",)
     return Layout(
         csv=csv,
         delimiter=options.delimiter if options.delimiter is not None else "," if csv else "\t",
@@ -84,9 +89,11 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
         header=options.header,
         encoding=encoding,
         binary=options.format == "binary",
-        force_quote=(True,) * len(columns) if all_quoted else forced("FORCE_QUOTE", options.force_quote),
+        force_quote=forced("FORCE_QUOTE", options.force_quote),
         force_not_null=forced("FORCE_NOT_NULL", options.force_not_null),
         force_null=forced("FORCE_NULL", options.force_null),
+        default=options.default,
+        skips_bad_rows=options.on_error == "ignore",
     )
 
 

@@ -178,6 +178,7 @@ class CsvSplitter:
     def __init__(self, layout: Layout) -> None:
         self.ended = False
         self.error: SqlError | None = None
+        self._has_end_marker = layout.has_csv_end_marker
         self._quote = layout.quote
         self._escape = layout.escape
         self._breaks = re.compile(
@@ -292,7 +293,7 @@ class CsvSplitter:
         one.
         """
         for at, record in enumerate(records):
-            if record == "\\.":
+            if record == "\\." and self._has_end_marker:
                 self.ended = True
                 return records[:at]
             if record[:2] == "\\." and _other_style(record[2:4], self.line_end):

@@ -6,7 +6,9 @@ An error reports its line of the file as an editor would count it: a line break 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from txndb.errors import SqlError, TxndbError, ignoring_expected_errors, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -17,8 +19,16 @@ from txndb.sql.copy.layout import Layout
 from txndb.sql.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
+from txndb.sql.types.textio import INPUT_ERRORS
 
 SHOWN_BYTES_MAX: Final = 100
+
+
+class BadRow(NamedTuple):
+    """Takes the place of a row that ON_ERROR skips, so that the lines of later rows are still known."""
+
+    column: str
+    field: Field
 
 
 class RowBuffer:
@@ -35,16 +45,16 @@ class RowBuffer:
 
     def clear(self, count: int) -> None:
         """Drop the first `count` rows."""
-        self.lines_before = self._line(count - 1)
+        self.lines_before = self.line_of(count - 1)
         del self.rows[:count], self.records[:count]
 
-    def _line(self, at: int) -> int:
+    def line_of(self, at: int) -> int:
         """Return the input line number on which the buffered row at index `at` ends."""
         return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
 
     def context_of(self, at: int) -> str:
         """Return the error context for a row: its table and line."""
-        return f"COPY {self.table}, line {self._line(at)}"
+        return f"COPY {self.table}, line {self.line_of(at)}"
 
     def context_with_text(self, at: int) -> str:
         """Return the error context for a row, including the text of its record."""
@@ -56,7 +66,7 @@ class RowBuffer:
 
     def context_of_next(self, record: str) -> str:
         """Return the error context, with table and line number, for the record that follows the buffered rows."""
-        line = self._line(len(self.records) - 1) + 1 + record.count(self.line_break)
+        line = self.line_of(len(self.records) - 1) + 1 + record.count(self.line_break)
         return f"COPY {self.table}, line {line}"
 
 
@@ -87,6 +97,12 @@ class RowReader:
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
         self._header = bool(layout.header)
+        self._default_finder: FieldSplitter | None = None
+        """Gives None for the fields that are the DEFAULT string. Each row then ends with a flag for each field."""
+        if layout.default is not None:
+            self._default_finder = (CsvFields if layout.csv else TextFields)(
+                replace(layout, null=layout.default)
+            )
 
     def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
@@ -136,7 +152,11 @@ class RowReader:
     def _take(self, records: list[str], batch: RowBuffer) -> None:
         env = self._env
         with ignoring_expected_errors():  # the loop below raises it again, with its line
-            columns = self._fields.columns(records, len(self._names)) if self._names else None
+            columns = (
+                self._fields.columns(records, len(self._names))
+                if self._names and not self._default_finder
+                else None
+            )
             if columns is not None:
                 values = [parse(c, env) for parse, c in zip(self._column_parsers, columns, strict=True)]
                 batch.rows += zip(*values, strict=True)
@@ -155,6 +175,10 @@ class RowReader:
             found = self._fields.fields(record) if self._names or record else []
             if len(found) > len(self._names):
                 raise sql_error(SqlState.BAD_COPY_FILE_FORMAT, "extra data after last expected column")
+            defaults = []
+            if self._default_finder is not None and found:
+                defaults = [one is None for one in self._default_finder.names(record)]
+                found = [None if is_default else one for one, is_default in zip(found, defaults, strict=True)]
             row = []
             for name, field, parse in zip(self._names, found, self._parsers, strict=False):
                 column = name
@@ -165,6 +189,8 @@ class RowReader:
                     SqlState.BAD_COPY_FILE_FORMAT, f'missing data for column "{self._names[len(found)]}"'
                 )
         except TxndbError as error:
+            if column and self._layout.skips_bad_rows and error.code.startswith(INPUT_ERRORS):
+                return BadRow(column, field)
             error.context = batch.context_of_next(record)
             if column:
                 error.context += (
@@ -173,4 +199,4 @@ class RowReader:
             else:
                 error.context += f": {quote_for_context(record)}"
             raise
-        return tuple(row)
+        return (*row, *defaults)

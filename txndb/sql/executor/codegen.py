@@ -125,7 +125,8 @@ _STRUCTURED_OIDS: Final = (
 )
 _LONG_RUNNING: Final = words(
     """repeat lpad rpad replace format initcap encode decode ~~ !~~ ~~* !~~* ~ !~ ~* !~*
-    regexp_like regexp_count regexp_substr regexp_instr regexp_replace crc32 crc32c casefold unicode_assigned"""
+    regexp_like regexp_count regexp_substr regexp_instr regexp_replace crc32 crc32c casefold unicode_assigned
+    is_json"""
 )
 """The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
 _READ_ONLY_SETTINGS: Final = words(

@@ -30,6 +30,7 @@ class Report(NamedTuple):
     settings: dict[str, str] | None
     times: dict[str, Decimal]
     trace: list[str]
+    serialization: Properties | None = None
 
 
 def format_report(report: Report, form: str, style: Style) -> list[str]:
@@ -40,10 +41,14 @@ def format_report(report: Report, form: str, style: Style) -> list[str]:
             lines.append(
                 "Settings: " + ", ".join(f"{name} = '{value}'" for name, value in report.settings.items())
             )
+        if sent := report.serialization:
+            time = f"time={sent['Time']} ms  " if "Time" in sent else ""
+            lines.append(f"Serialization: {time}output={sent['Output Volume']}kB  format={sent['Format']}")
         return [*lines, *(f"{name}: {time} ms" for name, time in report.times.items()), *report.trace]
     query = {
         "Plan": _properties(report.plan, style),
         "Settings": report.settings,
+        "Serialization": report.serialization,
         **report.times,
         "Trace": "\n".join(report.trace) or None,
     }

@@ -138,13 +138,18 @@ class Instrumentation(Builder):
         for (_, change), (_, modification) in zip(changes, made.changes, strict=True):
             self._meter(change).statement(modification)
 
-    async def run(self, x: ExecContext) -> None:
-        """Run the statement, and discard its rows."""
+    async def run(
+        self, x: ExecContext, receive: Callable[[Sequence[Row]], Awaitable[None]] | None = None
+    ) -> None:
+        """Run the statement, and pass its rows to `receive` or discard them."""
         if self._executable.may_be_long:
-            async for _ in self._executable.stream(x, to_the_end=True):
-                pass
+            async for batch in self._executable.stream(x, to_the_end=True):
+                if receive is not None:
+                    await receive(batch)
         else:
-            await self._executable.run(x)
+            _, rows = await self._executable.run(x)
+            if receive is not None:
+                await receive(rows)
         for derive in self._derivations:
             derive()
         if isinstance(self.plan.root, ph.ColumnarChoice):

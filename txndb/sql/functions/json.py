@@ -104,9 +104,7 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
         prepare = "json_object_agg_strict_transfn" if "strict" in suffix else "json_object_agg_transfn"
         yield from added(
             16,
-            aggregate(
-                f"{name}_object_agg{suffix}", (ANY, ANY), final=final, prepare=prepare
-            ),
+            aggregate(f"{name}_object_agg{suffix}", (ANY, ANY), final=final, prepare=prepare),
         )
     strip = access.strip_nulls if t == JSONB else access.strip_json_nulls
     yield Function(f"{name}_strip_nulls", (t,), t, strip)
@@ -140,8 +138,10 @@ def _path_function(
     kind: type[Function], name: str, result: SqlType, fn: Implementation
 ) -> Iterator[Function]:
     """Declare a jsonpath function and its variant that uses the session's time zone."""
-    plain = kind(name, (JSONB, JSONPATH, JSONB, BOOL), result, fn, optional=2)
-    yield replace(plain, parameters="target path vars={} silent")
+    plain = kind(
+        name, (JSONB, JSONPATH, JSONB, BOOL), result, fn, optional=2, parameters="target path vars={} silent"
+    )
+    yield plain
     yield replace(plain, name=f"{name}_tz", fn=path.zoned(fn), needs="session")
 
 

@@ -247,3 +247,26 @@ def object_of_pairs(finish: Finish, state: list[str] | None) -> str | None:
 
 def object_of_present_pairs(finish: Finish, state: list[str] | None, *, is_unique: bool) -> str | None:
     return None if state is None else object_of_pairs(finish, present_pairs(state, is_unique=is_unique))
+
+
+def construct_object(
+    types: Types, ctx: EvalContext, skips_nulls: bool, is_unique: bool, *values: Datum
+) -> str:
+    """Implement JSON_OBJECT. `values` are alternating keys and values."""
+    if any(key is None for key in values[::2]):
+        raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
+    text_of = strict_pair_text if skips_nulls else pair_text
+    pairs = [text_of(types[at : at + 2], ctx, *values[at : at + 2]) for at in range(0, len(values), 2)]
+    return "{" + joined(", ", present_pairs(pairs, is_unique=is_unique)) + "}"
+
+
+def construct_array(types: Types, ctx: EvalContext, skips_nulls: bool, *values: Datum) -> str:
+    """Implement JSON_ARRAY of a list of values."""
+    pairs = zip(types, values, strict=True)
+    return "[" + joined(", ", (write(t, v, ctx) for t, v in pairs if v is not None or not skips_nulls)) + "]"
+
+
+def array_of_query(types: Types, ctx: EvalContext, values: list[Datum]) -> str | None:
+    """Implement JSON_ARRAY of a query. Like an aggregate, it is NULL without rows."""
+    items = [strict_item_text(types, ctx, value) for value in paced(values, PART_BYTES)]
+    return _enclosed("[", items, "]") if items else None

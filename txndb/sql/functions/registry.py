@@ -33,8 +33,16 @@ from txndb.sql.functions import (
     uuids,
     window,
 )
-from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, SetFunction, WindowFunction
-from txndb.sql.types.core import type_extension
+from txndb.sql.functions.definition import (
+    Aggregate,
+    Builtin,
+    Function,
+    Operator,
+    SetFunction,
+    WindowFunction,
+    added,
+)
+from txndb.sql.types.core import ANY, type_extension
 
 B = TypeVar("B", bound=Builtin)
 
@@ -125,6 +133,17 @@ EXTENSION_NAMES: Final = frozenset(
     name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )
 """The names of the functions that only an extension has."""
+
+
+SPECIAL_FORMS: Final = {
+    form.name: form
+    for version, names in (
+        (16, "json_array json_arrayagg json_objectagg"),
+        (17, "json_exists json_query json_scalar json_serialize json_table json_value merge_action"),
+    )
+    for form in added(version, *(Builtin(name, (), ANY) for name in names.split()))
+}
+"""The names that look like functions but that the binder handles, and that users may have given to their own."""
 
 
 def function_exists(name: str) -> bool:

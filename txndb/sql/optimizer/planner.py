@@ -286,9 +286,8 @@ def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
     inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None
     for table_id in (bound.table.id,) if inheritance is None else inheritance.children:
         publications.use_publications(bind_context.catalog, table_id)
-    output = (
-        None if bound.returning is None else output_columns(bind_context, list(bound.names), bound.returning)
-    )
+    values, names, _ = bound.returning
+    output = None if values is None else output_columns(bind_context, list(names), values)
     return Rewritten(
         partial(_dml_root, bound, logical, rows.columns, inheritance), output, bound.kind, locks=True
     )
@@ -309,7 +308,7 @@ def _without_unread_subqueries(bound: BoundDml) -> Logical:
     pairs = (*bound.assignments, *bound.views, *(pair for action in bound.actions for pair in action.values))
     exprs = (
         *(expr for _, expr in pairs),
-        *(bound.returning or ()),
+        *(bound.returning.values or ()),
         *(condition for action in bound.actions for condition in action.conditions),
     )
     unread = result_ids.difference(*map(columns_of, exprs))
@@ -337,7 +336,8 @@ def _dml_root(
     shared: dict[str, Any] = {
         "table": bound.table,
         "layout": layout,
-        "returning": bound.returning,
+        "returning": bound.returning.values,
+        "change_layout": bound.returning.change_layout,
         "inheritance": inheritance,
     }
     checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}

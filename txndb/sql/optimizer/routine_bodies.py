@@ -184,6 +184,8 @@ def _variable_type(
         declared = _field_type(bind_context, earlier[variable.like].type, variable.type.parts[0])
     else:
         declared = earlier[variable.like]
+    if variable.is_array and not declared.type.element:
+        declared = DeclaredType(array_of(declared.type).with_typmod(declared.type.typmod), declared.domain_id)
     collation = inherited if isinstance(variable.type, ast.TypeName) else None
     if variable.collation is not None:
         collation = find_collation(bind_context, variable.collation)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -13,7 +14,8 @@ CopySetting = tuple[str, Any, int]
 """An option as it is written: name, value, position."""
 
 _SWITCH: Final = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
-_TEXTS: Final = ("delimiter", "null", "quote", "escape", "encoding")
+_TEXTS: Final = ("delimiter", "null", "quote", "escape", "encoding", "default")
+_CHOICES: Final = {"on_error": ("stop", "ignore"), "log_verbosity": ("default", "verbose", "silent")}
 _COLUMNS: Final = ("force_quote", "force_not_null", "force_null")
 
 
@@ -28,15 +30,34 @@ def copy_options(pos: int, direction: str, settings: Sequence[CopySetting]) -> a
             merged["encoding_pos"] = at
     options = ast.CopyOptions(**merged, pos=pos)
     _check(options, direction)
+    _check_default(options, direction)
+    _check_error_handling(options)
     return options
 
 
 def _value(name: str, value: Any, at: int, direction: str) -> Any:
     if name in _COLUMNS:
-        if not isinstance(value, list) or (name != "force_quote" and value == ["*"]):
+        if not isinstance(value, list):
             message = f'argument to option "{name}" must be a list of column names'
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message, position=at)
         return tuple(value)
+    if name in _CHOICES:
+        word = "default" if value is None else str(value).lower()
+        if name == "on_error" and direction == "TO":
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "COPY ON_ERROR cannot be used with COPY TO", position=at
+            )
+        if word not in _CHOICES[name]:
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, f'COPY {name.upper()} "{word}" not recognized', position=at
+            )
+        return word
+    if name == "reject_limit":
+        if not re.fullmatch("0*[1-9][0-9]{0,17}", str(value)):
+            raise sql_error(
+                SqlState.INVALID_PARAMETER_VALUE, "REJECT_LIMIT must be an integer greater than zero"
+            )
+        return int(value.lstrip("0"))
     if name == "header" and isinstance(value, str) and value.lower() == "match":
         if direction == "TO":
             raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'cannot use "{value}" with HEADER in COPY TO')
@@ -105,6 +126,39 @@ def _check(options: ast.CopyOptions, direction: str) -> None:
     if csv and quote in null:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "CSV quote character must not appear in the NULL specification"
+        )
+
+
+def _check_default(options: ast.CopyOptions, direction: str) -> None:
+    default = options.default
+    if default is None:
+        return
+    if options.format == "binary":
+        raise sql_error(SqlState.SYNTAX_ERROR, "cannot specify DEFAULT in BINARY mode")
+    if "\r" in default or "\n" in default:
+        message = "COPY default representation cannot use newline or carriage return"
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
+    csv = options.format == "csv"
+    usual_delimiter, usual_null = (",", "") if csv else ("\t", "\\N")
+    for is_wrong, message in (
+        (direction == "TO", "COPY DEFAULT cannot be used with COPY TO"),
+        ((options.delimiter or usual_delimiter) in default, "COPY delimiter must not appear in DEFAULT"),
+        (csv and (options.quote or '"') in default, "CSV quote character must not appear in DEFAULT"),
+        (
+            default == (usual_null if options.null is None else options.null),
+            "NULL and DEFAULT cannot be the same",
+        ),
+    ):
+        if is_wrong:
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
+
+
+def _check_error_handling(options: ast.CopyOptions) -> None:
+    if options.format == "binary" and options.on_error != "stop":
+        raise sql_error(SqlState.SYNTAX_ERROR, "only ON_ERROR STOP is allowed in BINARY mode")
+    if options.reject_limit and options.on_error == "stop":
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE, "COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE"
         )
 
 

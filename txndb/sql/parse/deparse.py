@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from txndb.errors import InternalError
+from txndb.sql.functions.registry import SPECIAL_FORMS
 from txndb.sql.parse import ast
 from txndb.sql.types.core import USER_TYPES
 from txndb.sql.types.text.strings import quote_ident
@@ -93,6 +94,8 @@ class _Deparser:
                 return f"NOT {sql(n.arg, _NOT)}", _NOT
             case ast.IsTest():
                 return f"{sql(n.arg, _LIKE)} IS {no}{n.test}", _IS
+            case ast.IsJson():
+                return _words(f"{sql(n.arg, _LIKE)} IS {no}JSON", n.kind, "WITH UNIQUE KEYS" * n.unique), _IS
             case ast.IsDistinct():
                 return f"{sql(n.left, _LIKE)} IS {no}DISTINCT FROM {sql(n.right, _LIKE)}", _IS
             case ast.Like():
@@ -146,6 +149,8 @@ class _Deparser:
                 return name + modifiers + "[]" * n.array_dims
             case ast.FunctionCall():
                 return self._standard_call(n) or self._call(n)
+            case ast.JsonSyntax() | ast.JsonColumn():
+                return self._json_syntax(n)
             case ast.NamedArg():
                 return f"{quote_ident(n.name)} => {self.sql(n.value)}"
             case ast.SqlValueFunction():
@@ -210,19 +215,51 @@ class _Deparser:
         return ""
 
     def _call(self, n: ast.FunctionCall) -> str:
-        args = list(map(self.sql, n.args))
+        clauses = [arg for arg in n.args if isinstance(arg, ast.JsonClause)]
+        args = list(map(self.sql, n.args[: len(n.args) - len(clauses)]))
         if n.variadic:
             args[-1] = f"VARIADIC {args[-1]}"
         is_keyword = len(n.name) == 1 and n.name[0] in _KEYWORD_CALLS and n.oid <= 0
+        is_keyword |= len(n.name) == 1 and n.name[0] in SPECIAL_FORMS and n.oid <= 0
+        is_keyword |= any(isinstance(arg, ast.JsonSyntax) for arg in n.args)
         inside = _words(
-            "DISTINCT" * n.distinct, "*" * n.star, ", ".join(args), self._after("ORDER BY", n.order_by)
+            "DISTINCT" * n.distinct,
+            "*" * n.star,
+            ", ".join(args),
+            self._after("ORDER BY", n.order_by),
+            *map(self.sql, clauses),
         )
         return _words(
-            f"{n.name[0].upper() if is_keyword else _dotted(n.name)}({inside})",
+            f"{n.name[-1].upper() if is_keyword else _dotted(n.name)}({inside})",
             n.within and f"WITHIN GROUP (ORDER BY {self._list(n.within)})",
             n.filter and f"FILTER (WHERE {self.sql(n.filter)})",
             self._after("OVER", n.over),
         )
+
+    def _json_syntax(self, n: ast.Node) -> str:
+        match n:
+            case ast.JsonPair():
+                return f"{self.sql(n.key)} : {self.sql(n.value)}"
+            case ast.JsonFormatted():
+                return f"{self.sql(n.arg)} FORMAT {n.format}"
+            case ast.JsonColumn(name=""):
+                return _words("NESTED", *map(self.sql, n.clauses))
+            case ast.JsonColumn():
+                type_ = self.sql(n.type) if n.type else "FOR ORDINALITY"
+                return _words(quote_ident(n.name), type_, *map(self.sql, n.clauses))
+            case ast.JsonClause(kind="RETURNING" | "FORMAT"):
+                return _words(self._after("RETURNING", n.args), n.word and f"FORMAT {n.word}")
+            case ast.JsonClause(kind="AS" | "PATH"):
+                return f"{n.kind} {quote_ident(n.word) if n.kind == 'AS' else quote_literal(n.word)}"
+            case ast.JsonClause(kind="PASSING"):
+                variables = (one for one in n.args if isinstance(one, ast.NamedArg))
+                return "PASSING " + ", ".join(
+                    f"{self.sql(v.value)} AS {quote_ident(v.name)}" for v in variables
+                )
+            case ast.JsonClause(kind="COLUMNS"):
+                return f"COLUMNS ({self._list(n.args)})"
+        assert isinstance(n, ast.JsonClause)
+        return _words(n.word, self._list(n.args), n.kind != "QUERY" and n.kind)
 
     def _clause(self, n: ast.Node) -> str:
         match n:
@@ -366,7 +403,8 @@ class _Deparser:
                 return f" {n.op}{' ALL' * n.all} ".join(map(self._operand, n.operands))
             case ast.Insert() | ast.Update() | ast.Delete() | ast.Merge():
                 table = _words(self.sql(n.table), n.alias and f"AS {quote_ident(n.alias)}")
-                returning = self._after("RETURNING", getattr(n, "returning", ()))
+                aliases = ", ".join(f"{one.row.upper()} AS {quote_ident(one.alias)}" for one in n.row_aliases)
+                returning = self._after(_words("RETURNING", aliases and f"WITH ({aliases})"), n.returning)
                 return _words(self._with(n.with_), self._dml(n, table), returning)
         raise InternalError(f"{type(n).__name__} cannot be deparsed")
 
@@ -395,6 +433,7 @@ class _Deparser:
         whens = (
             _words(
                 "WHEN MATCHED" if when.matched else "WHEN NOT MATCHED",
+                "BY SOURCE" * when.by_source,
                 self._after("AND", when.condition),
                 f"THEN {self._dml(when.action, '') if when.action else 'DO NOTHING'}",
             )

@@ -30,7 +30,7 @@ from txndb.errors import InternalError
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.actions.context import ParseContext
-from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
+from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, UNRESERVED
 from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, grammar_hash
 from txndb.sql.parse.tokens import Token, syntax_error
 
@@ -49,7 +49,7 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     **dict.fromkeys(("FILTER", "WITHIN", "ROLLUP", "CUBE"), _PAREN | {"GROUP"}),
     "GROUPING": frozenset(("SETS",)),
     "TABLES": frozenset(("IN", "EOF", "SEMICOLON")),
-    "OVER": frozenset(("LPAR", "IDENT")),
+    "OVER": UNRESERVED | {"LPAR", "IDENT"},
     "UNBOUNDED": frozenset(("PRECEDING", "FOLLOWING")),
     "CURRENT": frozenset(("ROW",)),
     "JOB": frozenset(("INTEGER", "PLUS", "MINUS", "WHEN")),
@@ -60,7 +60,8 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "CHARACTER": frozenset(("VARYING",)),
     "CHAR": frozenset(("VARYING",)),
     "BIT": frozenset(("VARYING",)),
-    "AT": frozenset(("TIME",)),
+    "AT": frozenset(("TIME", "LOCAL")),
+    "NESTED": _STRINGS | {"PATH"},
     "IF": frozenset(("EXISTS", "NOT")),
     "ISOLATION": frozenset(("LEVEL",)),
     "EXCLUDE": frozenset(("LPAR", "USING", "CURRENT", "GROUP", "TIES", "NO")),
@@ -90,7 +91,7 @@ _NAMES_BEFORE: Final = {
 _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "NOT": (frozenset(("BETWEEN", "IN", "LIKE", "ILIKE", "SIMILAR")), "NOT_LA"),
     "NULLS": (frozenset(("FIRST", "LAST")), "NULLS_LA"),
-    "WITH": (frozenset(("TIME", "ORDINALITY")), "WITH_LA"),
+    "WITH": (frozenset(("TIME", "ORDINALITY", "UNIQUE")), "WITH_LA"),
     "WITHOUT": (frozenset(("TIME",)), "WITHOUT_LA"),
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
@@ -98,7 +99,7 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
 """Keywords that become a different token when certain words follow, as in PostgreSQL's base_yylex.
 
 Each entry gives those words and the new token kind. For example, NOT before BETWEEN becomes NOT_LA. AS OF must also be
-followed by SYSTEM, and WITH TIME by ZONE.
+followed by SYSTEM, and WITH TIME by ZONE. WITH before UNIQUE has a token of its own.
 """
 
 
@@ -227,7 +228,8 @@ def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
             continue
         if (token[0], tokens[at + 1][0]) == ("WITH", "TIME") and tokens[at + 2][0] != "ZONE":
             continue
-        tokens[at] = Token(rule[1], token.value, token.start, token.end)
+        kind = "WITH_UNIQUE_LA" if tokens[at + 1][0] == "UNIQUE" else rule[1]
+        tokens[at] = Token(kind, token.value, token.start, token.end)
     return tokens
 
 

@@ -5,6 +5,7 @@ parser reads it as an expression in a query, INSERT, UPDATE or DELETE, and the b
 The binder needs these:
 
 - type modifiers, the time of AS OF SYSTEM TIME, the marks of CYCLE, and the escape character of LIKE;
+- the path of JSON_TABLE, and the DEFAULT clauses of SQL/JSON;
 - the keys of ORDER BY, GROUP BY and DISTINCT ON, where a number is a column's position, and window definitions;
 - the target of ON CONFLICT, which must match an index;
 - expressions that are matched against such keys, because `a + $1` does not equal `a + $2`. These are the select list
@@ -104,6 +105,10 @@ def _kept_parts(node: ast.Node) -> tuple[object, ...]:
             return (node.as_of,)
         case ast.FunctionCall() if node.distinct and node.order_by:
             return node.args
+        case ast.JsonClause(word="DEFAULT"):
+            return node.args
+        case ast.FunctionCall(name=("json_table",)):
+            return node.args[1:2]
         case ast.Like():
             return (node.escape,)
         case ast.OnConflict():

@@ -596,6 +596,12 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     views: tuple[tuple[str, Expr], ...] = ()
     """The conditions of views WITH CHECK OPTION, over the stored row."""
     returning: tuple[Expr, ...] | None = None
+    change_layout: dict[int, int] | None = None
+    """The slots of the columns for OLD, NEW and MERGE_ACTION() in RETURNING, if it has any.
+
+    They are in a prefix of the row that RETURNING reads: the event, then True and the old row, then True and the new
+    row. All slots of a row that does not exist are NULL.
+    """
     inheritance: InheritancePlan | None = None
     from_root: tuple[Expr, ...] = ()
     """For a partition or inheritance child: expressions that build its row from the columns of the
@@ -630,6 +636,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
     returning: tuple[Expr, ...] | None = None
+    change_layout: dict[int, int] | None = None
     inheritance: InheritancePlan | None = None
 
 
@@ -640,6 +647,7 @@ class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     input: Physical
     layout: dict[int, int]
     returning: tuple[Expr, ...] | None = None
+    change_layout: dict[int, int] | None = None
     inheritance: InheritancePlan | None = None
 
 

@@ -24,7 +24,7 @@ from txndb.sql.routines.cursors import close_cursor, fetch_rows, open_cursor
 from txndb.sql.routines.frame import Activation
 from txndb.sql.routines.loops import rounds_of
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.types.core import BOOL, INT8, RECORD, TEXT, UNKNOWN, VOID
+from txndb.sql.types.core import BOOL, INT8, OID, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
 from txndb.sql.types.representations import ValueKind
 
@@ -265,7 +265,9 @@ class Interpreter:
             raise sql_error(SqlState.SYNTAX_ERROR, "INTO used with a command that cannot return data")
         if not rows and step.strict:
             raise sql_error(SqlState.NO_DATA_FOUND, "query returned no rows")
-        if len(rows) > 1 and (step.strict or isinstance(node, ast.Insert | ast.Update | ast.Delete)):
+        if len(rows) > 1 and (
+            step.strict or isinstance(node, ast.Insert | ast.Update | ast.Delete | ast.Merge)
+        ):
             raise sql_error(SqlState.TOO_MANY_ROWS, "query returned more than one row")
         return frame.assign_row(step.into, rows[0] if rows else None, made)
 
@@ -359,6 +361,8 @@ class Interpreter:
         for place, item in step.items:
             if item == "row_count":
                 self.frame.assign(place, self._row_count, INT8)
+            elif item == "pg_routine_oid":
+                self.frame.assign(place, self.frame.program.function.id, OID)
             else:
                 text = (
                     self._call_stack.backtrace() if item == "pg_context" else getattr(error, _STACKED[item])

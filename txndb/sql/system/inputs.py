@@ -37,9 +37,8 @@ from txndb.sql.types.core import (
     type_owner,
 )
 from txndb.sql.types.nested.records import class_of
+from txndb.sql.types.textio import INPUT_ERRORS
 
-_INPUT_ERRORS: Final = ("22", "23", "3F", "42")
-"""The classes of the errors by which a type rejects its input: bad data, a domain's constraint, or an unknown name."""
 _ERROR_COLUMNS: Final = tuple((TEXT, name) for name in ("message", "detail", "hint", "sql_error_code"))
 
 
@@ -81,7 +80,7 @@ def _error_of(env: EvalContext, read: Callable[[], Datum], type_: SqlType, domai
     try:
         _check_domains(env, read(), type_, domain_id)
     except SqlError as error:
-        if not error.code.startswith(_INPUT_ERRORS):
+        if not error.code.startswith(INPUT_ERRORS):
             raise
         return error
     return None

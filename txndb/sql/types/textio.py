@@ -63,6 +63,9 @@ from txndb.sql.types.representations import (
     parse_text_value,
 )
 
+INPUT_ERRORS: Final = ("22", "23", "3F", "42")
+"""The classes of the errors by which a type rejects its input: bad data, a domain's constraint, or an unknown name."""
+
 
 def _reg_parser(kind: str) -> Parser:
     def parse(text: str, ctx: EvalContext) -> int:

@@ -110,6 +110,10 @@ class Restorer:
         if not self._taken:
             self.cte_names |= {one.fields[0] for one in nodes_of(tree) if one.kind == "cte"}
             self._taken += [self.owner.name if self.owner else "", "excluded"]
+            references = (one.fields[0] for one in nodes_of(tree) if one.kind in ("column", "output", "row"))
+            self._taken += dict.fromkeys(
+                name for name in references if isinstance(name, str)
+            )  # such as "old"
         for range_, source in _ranges(tree):
             self.in_query = True
             number, alias, columns = range_.fields

@@ -41,6 +41,12 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "collate": (ast.Collate, "arg collation"),
     "named": (ast.NamedArg, "name value"),
     "call": (ast.FunctionCall, "name args distinct star variadic order_by filter over within"),
+    "is json": (ast.IsJson, "arg kind unique negated"),
+    "json pair": (ast.JsonPair, "key value"),
+    "json formatted": (ast.JsonFormatted, "arg format"),
+    "json clause": (ast.JsonClause, "kind word args"),
+    "json column": (ast.JsonColumn, "name type clauses"),
+    "row alias": (ast.RowAlias, "row alias"),
     "value function": (ast.SqlValueFunction, "name precision"),
     "bound": (ast.FrameBound, "kind preceding offset"),
     "frame": (ast.Frame, "mode start end exclude"),
@@ -66,11 +72,14 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "assignment": (ast.Assignment, "columns value multiple target"),
     "index element": (ast.IndexElement, "expr descending nulls opclass"),
     "on conflict": (ast.OnConflict, "action elements target_where constraint assignments where"),
-    "insert": (ast.Insert, "table alias columns source on_conflict returning with_ overriding parts"),
-    "update": (ast.Update, "table alias assignments from_ where returning with_"),
-    "delete": (ast.Delete, "table alias using where returning with_"),
-    "merge when": (ast.MergeWhen, "matched condition action"),
-    "merge": (ast.Merge, "table alias source on whens with_"),
+    "insert": (
+        ast.Insert,
+        "table alias columns source on_conflict returning with_ overriding parts row_aliases",
+    ),
+    "update": (ast.Update, "table alias assignments from_ where returning with_ row_aliases"),
+    "delete": (ast.Delete, "table alias using where returning with_ row_aliases"),
+    "merge when": (ast.MergeWhen, "matched condition action by_source"),
+    "merge": (ast.Merge, "table alias source on whens with_ returning row_aliases"),
 }
 SYNTAX_OF: Final = {kind: (syntax, fields.split()) for kind, (syntax, fields) in _KINDS.items()}
 KIND_OF: Final = {syntax: kind for kind, (syntax, _) in _KINDS.items()}

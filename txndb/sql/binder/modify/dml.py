@@ -20,6 +20,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
+from txndb.sql.binder.modify.returning import Returning, bind_returning
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.from_clause import bind_from, make_scan, over_columns
 from txndb.sql.binder.query.inheritance import is_append_rel, partition_condition
@@ -47,7 +48,6 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
-from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import ApplyKind, Join, JoinKind, Logical, Project, StatementKind, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
@@ -79,8 +79,7 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
     conflict: Conflict | None = None
-    returning: tuple[Expr, ...] | None = None
-    names: tuple[str, ...] = ()
+    returning: Returning
     views: tuple[tuple[str, Expr], ...] = ()
     actions: tuple[MergeAction, ...] = ()
 
@@ -176,7 +175,7 @@ class DmlBinder:
                 conflict = replace(conflict, was_updated_id=was_updated.id)
                 scope.columns = with_upsert_xmax(scope.columns, was_updated)
         use_parents(self.st.catalog, table)
-        returning, names = self._returning(node.returning, scope)
+        returning = bind_returning(self.queries, self.target, node, scope)
         return BoundDml(
             kind=StatementKind.INSERT,
             table=table,
@@ -187,13 +186,12 @@ class DmlBinder:
             conflict=conflict,
             views=self.target.checked(scan.columns),
             returning=returning,
-            names=names,
         )
 
-    def resolve_target(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], event: str) -> TableDesc:
+    def resolve_target(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], *events: str) -> TableDesc:
         """Resolve the statement's target, and return the table that it modifies."""
         self.st.define(with_, Scope())
-        self.target = DmlTarget(self.queries, name, event)
+        self.target = DmlTarget(self.queries, name, *events)
         return self.target.table
 
     def insert_columns(self, node: ast.Insert, width: int) -> list[ColumnDesc]:
@@ -436,7 +434,7 @@ class DmlBinder:
         exprs = self.queries.exprs(scope, "UPDATE")
         assignments = self.assignments(node.assignments, exprs, self.target.scope(scan.columns, alias))
         plan = exprs.take_applies(plan)
-        returning, names = self._returning(node.returning, scope)
+        returning = bind_returning(self.queries, self.target, node, scope)
         assigned = frozenset(position for position, _ in assignments)
         if table.triggers:  # triggers may assign to any column
             assigned = frozenset(column.position for column in table.columns)
@@ -454,7 +452,6 @@ class DmlBinder:
             generated=generated,
             views=self.target.checked(scan.columns),
             returning=returning,
-            names=names,
         )
 
     def delete(self, node: ast.Delete) -> BoundDml:
@@ -462,7 +459,7 @@ class DmlBinder:
         alias = node.alias or node.table.name
         scan = self.target.rows(alias, Lock.UPDATE)
         plan, scope = self._where(scan, alias, node.using, node.where)
-        returning, names = self._returning(node.returning, scope)
+        returning = bind_returning(self.queries, self.target, node, scope)
         use_children(self.st.catalog, table)
         return BoundDml(
             kind=StatementKind.DELETE,
@@ -470,7 +467,6 @@ class DmlBinder:
             input=plan,
             columns=scan.columns,
             returning=returning,
-            names=names,
         )
 
     def _where(
@@ -633,22 +629,6 @@ class DmlBinder:
             return tuple(bound)
         ids = {col.id for c, col in zip(table.columns, columns, strict=True) if c.position in assigned}
         return tuple((p, expr) for p, expr in bound if p in assigned or ids & columns_of(expr).keys())
-
-    def _returning(
-        self, targets: tuple[ast.Target, ...], scope: Scope
-    ) -> tuple[tuple[Expr, ...] | None, tuple[str, ...]]:
-        if not targets:
-            return None, ()
-        exprs = self.queries.exprs(scope, "RETURNING")
-        bound: list[Expr] = []
-        names: list[str] = []
-        for target in targets:
-            columns = exprs.expand_star(target.expr)
-            if columns is None:
-                columns = [(target.alias or output_name(target.expr), exprs.bind_known(target.expr))]
-            names += [name for name, _ in columns]
-            bound += [value for _, value in columns]
-        return all_inlined(self.st, exprs.applies, bound), tuple(names)
 
 
 def _is_conflict_target(indexed: list[Expr], wanted: list[Expr]) -> bool:

@@ -49,10 +49,11 @@ def _restricted(bound: BoundDml, policies: Policies, events: list[str], reading:
             return one
         return replace(one, conditions=(*one.conditions, only_if([one.event], new=False)))
 
+    hides_inserts = bool(bound.actions) and bound.returning.values is None
     checks = [
         (
             POLICY_CHECK + event,
-            only_if([event] if bound.actions and event == "INSERT" else [event, *reading], new=True),
+            only_if([event] if hides_inserts and event == "INSERT" else [event, *reading], new=True),
         )
         for event in ("INSERT", "UPDATE")
         if event in events

@@ -6,21 +6,32 @@ MERGE INTO t USING s ON t.k = s.k WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN
 
 from __future__ import annotations
 
-from typing import cast
+from typing import Final, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import BoundDml, DmlBinder
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
+from txndb.sql.binder.modify.returning import bind_returning
 from txndb.sql.binder.query.from_clause import bind_from
 from txndb.sql.binder.query.inheritance import key_of
+from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Col, Expr, IsTest
-from txndb.sql.plan.logical import Join, JoinKind, StatementKind
+from txndb.sql.plan.expr import Const, Expr, IsTest, Not
+from txndb.sql.plan.logical import Join, JoinKind, Project, StatementKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.types.core import BOOL
+
+_JOINS: Final = {
+    (False, False): JoinKind.INNER,
+    (True, False): JoinKind.LEFT,
+    (False, True): JoinKind.RIGHT,
+    (True, True): JoinKind.FULL,
+}
+"""The join, by whether clauses need the rows of the source, and of the target, that have no match."""
 
 
 def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
@@ -28,32 +39,51 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     queries = binder.queries
     _check_clauses(node)
     found = st.find_relation(node.table)
-    if isinstance(found, ViewDesc) or (isinstance(found, TableDesc) and found.query):
+    if isinstance(found, TableDesc) and found.query:
         raise FeatureNotSupportedError(f'cannot execute MERGE on relation "{found.name}"')
-    table = binder.resolve_target(node.table, node.with_, "UPDATE")
-    alias = node.alias or table.name
+    keeps_targets = any(when.by_source for when in node.whens)
+    keeps_sources = any(not (when.matched or when.by_source) for when in node.whens)
+    if keeps_targets or isinstance(found, ViewDesc):
+        st.check_storable("this form of MERGE", Since.NEWER_EXPRESSIONS)
+    events = sorted({type(when.action).__name__.upper() for when in node.whens if when.action})
+    table = binder.resolve_target(node.table, node.with_, "MERGE", *events)
+    alias = node.alias or node.table.name
     rows = binder.target.rows(alias)
     own = binder.target.scope(rows.columns, alias)
     source = Scope()
     both = Scope()
     given = bind_from(queries, (node.source,), source)
-    both.merge(own)
+    has_source: Expr = Const(BOOL, True)
+    if keeps_targets:
+        mark = st.new_col(BOOL, PRESENT)
+        given = Project((*given.columns, mark), given, (*given.columns, has_source))
+        source.marks = dict.fromkeys(source.tables, mark) | source.marks
+        has_source = IsTest(BOOL, mark, "NULL", True)
     both.merge(source)
+    both.merge(own)
     on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
-    kind: JoinKind = JoinKind.INNER if all(when.matched for when in node.whens) else JoinKind.LEFT
-    key = key_of(table, rows.columns)[0]
-    actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
+    has_target = IsTest(BOOL, key_of(table, rows.columns)[0], "NULL", True)
+    actions = []
+    for when in node.whens:
+        if when.matched:
+            actions.append(_action(binder, when, both, own, (has_target, has_source)))
+        elif when.by_source:
+            actions.append(_action(binder, when, own, own, (Not(BOOL, has_source),)))
+        else:
+            actions.append(_action(binder, when, source, own, (Not(BOOL, has_target),)))
     use_parents(st.catalog, table)
     use_children(st.catalog, table)
     st.calls = True
     return BoundDml(
         kind=StatementKind.MERGE,
         table=table,
-        input=Join((*given.columns, *rows.columns), kind, given, rows, (on,)),
+        input=Join((*given.columns, *rows.columns), _JOINS[keeps_sources, keeps_targets], given, rows, (on,)),
         columns=rows.columns,
         checks=binder.checks(table, rows.columns),
         generated=binder.generated(table, rows.columns),
-        actions=actions,
+        views=binder.target.checked(rows.columns),
+        returning=bind_returning(queries, binder.target, node, both),
+        actions=tuple(actions),
     )
 
 
@@ -61,15 +91,20 @@ def _check_clauses(node: ast.Merge) -> None:
     if any(table.recursive for table in node.with_):
         raise sql_error(SqlState.SYNTAX_ERROR, "WITH RECURSIVE is not supported for MERGE statement")
     for at, when in enumerate(node.whens):
-        if any(other.matched == when.matched and other.condition is None for other in node.whens[:at]):
+        alike = (
+            one for one in node.whens[:at] if (one.matched, one.by_source) == (when.matched, when.by_source)
+        )
+        if any(one.condition is None for one in alike):
             raise sql_error(
                 SqlState.SYNTAX_ERROR, "unreachable WHEN clause specified after unconditional WHEN clause"
             )
 
 
-def _action(binder: DmlBinder, when: ast.MergeWhen, scope: Scope, own: Scope, key: Col) -> MergeAction:
+def _action(
+    binder: DmlBinder, when: ast.MergeWhen, scope: Scope, own: Scope, conditions: tuple[Expr, ...]
+) -> MergeAction:
+    """Bind a WHEN clause. `conditions` select the joined rows of its kind."""
     exprs = binder.queries.exprs(scope, "MERGE")
-    conditions: tuple[Expr, ...] = (IsTest(BOOL, key, "NULL", when.matched),)
     if when.condition is not None:
         conditions += (binder.condition(when.condition, exprs, "WHEN"),)
     match when.action:

@@ -56,13 +56,15 @@ class ViewRow(NamedTuple):
     """The WHERE condition of each view that has one, with the view's index, innermost first."""
 
 
-_VERBS: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
+_VERBS: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from", "MERGE": "merge into"}
 
 
 class DmlTarget:
     """The target of one DML statement, resolved through any updatable views."""
 
-    def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
+    def __init__(self, queries: QueryBinder, name: ast.Name, *events: str) -> None:
+        """`events` are the statement's own, or for MERGE the word MERGE and then those of its actions."""
+        event = events[-1]
         self._queries = queries
         self._event = event
         st = self._st = queries.st
@@ -73,7 +75,7 @@ class DmlTarget:
         self._required_privileges: list[RelationPrivileges] = []
         """The required privileges on each of the views, and last on the relation below them."""
         found = self._find(name)
-        while isinstance(found, ViewDesc) and not has_instead(found, event):
+        while isinstance(found, ViewDesc) and not _has_instead_of_all(found, events[1:] or events):
             self.views.append(found)
             with inside_definition(st, st.required_privileges.inside(found)):
                 name = self._only_relation(found).name
@@ -89,7 +91,7 @@ class DmlTarget:
             raise self._refused(self.views[-1])
         st.calls |= bool(self.table.triggers)
         self.stored = self.table
-        self._only = name.only or event == "INSERT"
+        self._only = name.only or events == ("INSERT",)
         if has_descendants(self.table, only=self._only):
             self.table = expand_inheritance(self.table)
         self.defaults: dict[int, Definition] = {}
@@ -159,7 +161,7 @@ class DmlTarget:
         }
         pairs = zip(view.columns, self.columns.values(), strict=True)
         self._stored_at.insert(0, [(own.position, column.position) for own, column in pairs if column])
-        if self._event != "DELETE" and not any(self.columns.values()):
+        if self._event in ("INSERT", "UPDATE") and not any(self.columns.values()):
             raise self._refused(view)
         for own, column in zip(view.columns, self.columns.values(), strict=True):
             if column is not None and own.default is not None:
@@ -203,10 +205,13 @@ class DmlTarget:
             columns = [(column.name, value) for column, value in zip(view.columns, values, strict=True)]
         return ViewRow(columns, conditions)
 
-    def scope(self, cols: Sequence[Col], alias: str, *, proposed: bool = False) -> Scope:
+    def scope(
+        self, cols: Sequence[Col], alias: str, *, proposed: bool = False, is_version: bool = False
+    ) -> Scope:
         """Return a scope in which the target's column names, under `alias`, refer to the table columns `cols`.
 
-        `proposed` is for the EXCLUDED row of ON CONFLICT, which has no system columns.
+        `proposed` is for the EXCLUDED row of ON CONFLICT, which has no system columns. `is_version` is for the OLD
+        and NEW rows of RETURNING.
         """
         columns = self.seen(cols).columns
         for number, (_, value) in enumerate(columns if self.views else (), 1):
@@ -220,7 +225,7 @@ class DmlTarget:
             )
         if resolver := self._st.resolving(self._named):
             named = cast(TableDesc, self._required_privileges[0].relation)
-            range_ = alias if proposed or not alias else resolver.range_number(self._named.pos)
+            range_ = alias if proposed or is_version or not alias else resolver.range_number(self._named.pos)
             name_stored_columns(scope.columns, named, range_, named.id)
         return scope
 
@@ -263,6 +268,17 @@ def _scope(alias: ast.Alias, columns: list[tuple[str, Expr]]) -> Scope:
 def has_instead(view: ViewDesc, event: str) -> bool:
     """Whether the view has an INSTEAD OF trigger for the event."""
     return any(trigger.timing == "INSTEAD" and event in trigger.events for trigger in view.triggers)
+
+
+def _has_instead_of_all(view: ViewDesc, events: Sequence[str]) -> bool:
+    """Whether INSTEAD OF triggers handle the events. Raise 0A000 if they handle only some actions of a MERGE."""
+    handled = {has_instead(view, event) for event in events}
+    if len(handled) > 1:
+        raise FeatureNotSupportedError(
+            f'cannot merge into view "{view.name}"',
+            detail="MERGE is not supported for views with INSTEAD OF triggers for some actions but not all.",
+        )
+    return True in handled
 
 
 def view_as_table(view: ViewDesc) -> TableDesc:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.binder.query.json_table import bind_json_table, is_json_table
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.calls import bind_routine
 from txndb.sql.binder.scalar.coerce import resolve_type_name
@@ -45,6 +46,9 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
     st = exprs.st
     first = item.call
     alias = item.alias.name if item.alias else _name(first)
+    if isinstance(first, ast.FunctionCall) and is_json_table(item):
+        table = bind_json_table(exprs, first)
+        return table, [column.name for column in table.columns], alias, [TEXT] * len(table.columns)
     defined = (
         row_type((resolve_type_name(st, d.type), d.name) for d in item.definitions)
         if item.definitions

@@ -86,6 +86,8 @@ def bind_routine(
     )
     if not (callable_functions(st, node) or procedure or elsewhere):
         return None
+    if not (procedure or elsewhere) and any(isinstance(arg, ast.JsonSyntax) for arg in node.args):
+        return None
     subqueries = len(binder.applies)
     nodes = [arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args]
     args = [binder.bind(arg) for arg in nodes]

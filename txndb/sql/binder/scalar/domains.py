@@ -22,8 +22,8 @@ from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, CheckElements, Col, Expr, Let, Operand, transform
-from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, type_by_oid
+from txndb.sql.plan.expr import And, Call, CheckElements, Col, Const, Expr, IsTest, Let, Operand, transform
+from txndb.sql.types.core import BOOL, ROW_TYPES, SqlType, element_of, type_by_oid
 
 VALUE = "value"
 
@@ -88,6 +88,20 @@ def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[
     if not tests:
         return value
     return unless_null(value, lambda row: Call(row.type, "domains", (row, *tests), _first, None, False, "s"))
+
+
+def meets(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], BindsExprs]) -> Expr:
+    """Return a condition that is false, instead of an error, for a value that violates a domain's own constraints."""
+    domain = st.catalog.by_id(domain_id) if domain_id else None
+    if not isinstance(domain, TypeDesc) or base_type(domain).oid != value.type.oid:
+        return Const(BOOL, True)
+    tests = [meets(st, value, domain.domain_id, binder)]
+    if domain.not_null:
+        tests.append(IsTest(BOOL, value, "NULL", True))
+    for check in domain.checks:
+        condition = bind_check(st, restore(st.catalog, check.expression), value.type, binder, value)
+        tests.append(IsTest(BOOL, condition, "FALSE", True))
+    return And(BOOL, tuple(tests)) if tests[1:] else tests[0]
 
 
 def _first(value: Datum, *_: Datum) -> Datum:

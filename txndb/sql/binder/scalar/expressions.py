@@ -20,7 +20,9 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar import functions as fns
+from txndb.sql.binder.scalar import json_constructors, json_queries, json_syntax
 from txndb.sql.binder.scalar.calls import bind_routine
 from txndb.sql.binder.scalar.coerce import (
     coerce,
@@ -32,7 +34,7 @@ from txndb.sql.binder.scalar.coerce import (
     unify,
 )
 from txndb.sql.binder.scalar.collations import bind_collate, collated, sorted_value, with_derived_collation
-from txndb.sql.binder.scalar.domains import constrained, find_domain
+from txndb.sql.binder.scalar.domains import constrained, find_domain, meets
 from txndb.sql.binder.scalar.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.binder.scalar.functions import by_position
 from txndb.sql.binder.scalar.hypothetical import HYPOTHETICAL, as_counts
@@ -50,7 +52,7 @@ from txndb.sql.binder.scope import BindContext, Scope, Subquery
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.hstore import POPULATING
-from txndb.sql.functions.registry import ORDERED_SETS, WINDOW_FUNCTIONS
+from txndb.sql.functions.registry import ORDERED_SETS, SPECIAL_FORMS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.plan.expr import (
@@ -95,6 +97,9 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import group_key
 from txndb.sql.types.representations import ValueKind
+
+MERGE_ACTION = "\0merge action"
+"""The name of the column that MERGE_ACTION() reads. SQL cannot spell it."""
 
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
@@ -292,6 +297,10 @@ class ExprBinder:
         return constrained(
             self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
         )
+
+    def meets_domain(self, value: Expr, domain_id: int) -> Expr:
+        """Return the condition that a value meets the constraints of a domain."""
+        return meets(self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query))
 
     def _lazily(self, bind: Callable[[], Expr]) -> Expr:
         """Bind a CASE, COALESCE, AND or OR by calling `bind`, so that subqueries in branches not taken have
@@ -735,6 +744,8 @@ class ExprBinder:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
             return as_aggregate(self, node, own, self.applied)
+        if name in SPECIAL_FORMS or (name in ("json", "json_object") and json_constructors.is_standard(node)):
+            return self._special_form(node)
         node = by_position(self.st, node)
         if node.within:
             self.direct += [self.bind(arg) for arg in node.args]
@@ -772,6 +783,24 @@ class ExprBinder:
             message = "VARIADIC argument must be an array"
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=start_of(node.args[-1]))
         return self.function(name, args, node.pos, schema=node.name[:-1], variadic=node.variadic)
+
+    def _special_form(self, node: ast.FunctionCall) -> Expr:
+        """Bind a function of SQL/JSON, or MERGE_ACTION."""
+        name = node.name[-1]
+        self.st.check_storable(name.upper(), Since.NEWER_EXPRESSIONS)
+        if name in ("json_arrayagg", "json_objectagg"):
+            return json_constructors.bind_aggregate(self, node)
+        json_syntax.refuse_aggregate_clauses(node)
+        if name in json_queries.BEHAVIORS:
+            return json_queries.bind_query_function(self, node)
+        if name in json_constructors.CONSTRUCTORS:
+            return json_constructors.CONSTRUCTORS[name](self, node)
+        if name == "json_table":
+            raise sql_error(SqlState.SYNTAX_ERROR, "JSON_TABLE must be an item of FROM, and have COLUMNS")
+        if node.args or not any(scope.lookup((MERGE_ACTION,)) for scope in self.scope.enclosing_scopes()):
+            message = "MERGE_ACTION() can only be used in the RETURNING list of a MERGE command"
+            raise sql_error(SqlState.SYNTAX_ERROR, message)
+        return resolve_column(self.st, self.scope, ast.ColumnRef((MERGE_ACTION,)))
 
     def function(
         self,
@@ -1108,6 +1137,10 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.BoolOp: ExprBinder._bool_op,
     ast.Not: ExprBinder._not,
     ast.IsTest: ExprBinder._is_test,
+    ast.IsJson: json_constructors.bind_is_json,
+    ast.JsonPair: json_syntax.refuse_misplaced,
+    ast.JsonFormatted: json_syntax.refuse_misplaced,
+    json_syntax.JsonInput: lambda exprs, node: json_syntax.bind_value(exprs, node.value),
     ast.IsDistinct: ExprBinder._is_distinct,
     ast.Like: ExprBinder._like,
     ast.Between: ExprBinder._between,

@@ -377,7 +377,7 @@ def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
 
 def is_aggregate(name: str) -> bool:
     """Whether an aggregate of that name exists."""
-    return name == GATHER or builtin.is_aggregate(name)
+    return name in (GATHER, "json_arrayagg", "json_objectagg") or builtin.is_aggregate(name)
 
 
 GATHER: Final = "\0gather"

@@ -22,7 +22,7 @@ from txndb.sql.catalog.extensions import may_name_built_in, schemas_before
 from txndb.sql.functions import resolve
 from txndb.sql.functions.definition import Builtin
 from txndb.sql.functions.lookup import not_unique, resolve_set
-from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS, SPECIAL_FORMS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import (
@@ -110,6 +110,8 @@ def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: 
 def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> Builtin | None:
     """Return the built-in function of this name that fits, if there is one, with the argument types that it takes."""
     name = call.name[-1]
+    if name in SPECIAL_FORMS:
+        return replace(SPECIAL_FORMS[name], arg_types=tuple(actual))
     found = st.virtual.find_function(name, len(actual))
     if found is not None:
         return found

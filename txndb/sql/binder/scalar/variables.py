@@ -148,8 +148,8 @@ def _table_names(node: ast.Node) -> tuple[str, ...]:
             return (node.name,)
         case ast.TableRef(alias=None):
             return (node.name.name,)
-        case ast.Insert() | ast.Update() | ast.Delete() if node.returning:
-            return (node.alias or node.table.name,)
+        case ast.Insert() | ast.Update() | ast.Delete() | ast.Merge() if node.returning:
+            return (node.alias or node.table.name, *(one.alias for one in node.row_aliases))
     return ()
 
 

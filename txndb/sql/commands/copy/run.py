@@ -11,6 +11,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
@@ -19,6 +21,7 @@ from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import ViewDesc, column_type
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
+from txndb.sql.commands.copy.skipping import RowSkipper
 from txndb.sql.copy.binary import BinaryReader
 from txndb.sql.copy.insertion import insert_statement, stored_rows
 from txndb.sql.copy.layout import copied_columns, layout_of
@@ -28,6 +31,7 @@ from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.parse import ast
+from txndb.sql.plan.physical import InsertPlan
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
@@ -69,8 +73,8 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             else find_table(catalog, info, node.table)
         )
         names = copied_columns(table, node)
-        insert = insert_statement(node.table, names, node.pos)
-        key = f"COPY {node.table} ({', '.join(names)})"
+        insert = insert_statement(node.table, names, node.pos, with_defaults=node.options.default is not None)
+        key = f"COPY {node.table} ({', '.join(names)}){' DEFAULT' * (node.options.default is not None)}"
         _, found = await session.planner.planned(Source(key, node=insert), used)
         if info.acl_checker(catalog).is_under_policies(table):
             raise FeatureNotSupportedError(
@@ -78,6 +82,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             )
         columns = {c.name: column_type(c) for c in table.columns if not c.hidden}
         layout = layout_of(node, session.context.settings.get("client_encoding"), names, tuple(columns))
+        layout = replace(layout, has_csv_end_marker=info.postgres.major < 18)
         column_types = [columns[name] for name in names]
         reader: RowReader | BinaryReader
         if layout.binary:
@@ -85,7 +90,11 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         else:
             reader = RowReader(layout, names, column_types, session.env)
         batch = RowBuffer(table.name, binary=layout.binary)
-        return Result("COPY", copy=CopyFrom(session, used, owns_block, found, reader, batch, len(names)))
+        copy = CopyFrom(session, used, owns_block, found, reader, batch, len(names))
+        if layout.skips_bad_rows:
+            assert isinstance(found.plan.root, InsertPlan)
+            copy.skipper = RowSkipper(session, node.options, found.plan.root, names)
+        return Result("COPY", copy=copy)
     except BaseException:
         if owns_block:
             await used.rollback()
@@ -130,6 +139,7 @@ class CopyFrom:
         each batch. A row may reference a later one, and AFTER triggers must see all rows.
         """
         self.count = 0
+        self.skipper: RowSkipper | None = None
         self._unflushed_bytes = 0
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
@@ -163,7 +173,7 @@ class CopyFrom:
                     # The piece may complete a large value.
                     await interruptible(partial(self.reader.feed, piece, batch, last=last))
                 except TxndbError:
-                    if not self.found.calls:  # a trigger may fix an invalid row
+                    if not (self.found.calls or self.skipper):  # a trigger may fix an invalid row
                         await self._execution.run_step(self._check)
                     raise
                 while batch.rows and (last or self._is_batch_full()):
@@ -191,6 +201,15 @@ class CopyFrom:
     async def _flush(self) -> None:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
+        taken_count = len(given)
+        indexes: Sequence[int] = range(taken_count)
+        if self.skipper is not None and given:
+            indexes = await self.skipper.good_rows(batch, taken_count, self.x)
+            given = [given[at] for at in indexes]
+            if not given:
+                batch.clear(taken_count)
+                self._unflushed_bytes = 0
+                return
         if not self.count and self._is_batch_full() and not self.found.calls:
             self.loader = await bulk_loader_for(self.block, self.insert.target, self.x)
         try:
@@ -200,10 +219,10 @@ class CopyFrom:
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
-                error.context = batch.context_of(error.row) if unique else batch.context_with_text(error.row)
+                error.context = (batch.context_of if unique else batch.context_with_text)(indexes[error.row])
             raise
         self.count += inserted_count
-        batch.clear(len(given))
+        batch.clear(taken_count)
         self._unflushed_bytes = 0
         if self.x.changed is not None and not self.checks_at_end:
             await run_after_checks(self.x)
@@ -220,6 +239,8 @@ class CopyFrom:
                 await self.loader.writer.finish()
             if self.found.calls and not self.count:  # statement triggers fire even without rows
                 await self._execution.run_step(self._flush)
+            if self.skipper is not None:
+                self.skipper.report()
             await run_after_checks(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None

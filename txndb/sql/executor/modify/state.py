@@ -142,7 +142,7 @@ class ModifyState:
             if action is None or not action.event:
                 continue
             if action.event == "INSERT":
-                await self._insert(action.new_row(row, x))
+                await self._insert(action.new_row(row, x), joined=row[dml.width :])
                 continue
             relation, old = dml.locate(row)
             state = self._state(relation)
@@ -169,7 +169,8 @@ class ModifyState:
             raise FeatureNotSupportedError("a BEFORE INSERT trigger cannot move a row to another partition")
         return state, await relation.complete(new, x, event)
 
-    async def _insert(self, row: Row) -> None:
+    async def _insert(self, row: Row, joined: Row = (False,)) -> None:
+        """Insert a row. RETURNING reads `joined` after it: MERGE's source row, or ON CONFLICT's flag for an update."""
         x = self._x
         conflict = self._dml.conflict
         state, new = await self._prepare_insert(row, "INSERT")
@@ -178,7 +179,7 @@ class ModifyState:
         relation = state.relation
         if conflict is None or (existing := await relation.find_conflict(new, txn_of(x), conflict)) is None:
             await state.insert(new, x)
-            self._finish_row("INSERT", None, (*relation.to_root(new), False))
+            self._finish_row("INSERT", None, relation.to_root(new) + joined)
         elif conflict.assigned:
             read = relation.to_root(existing)
             if (
@@ -246,7 +247,12 @@ class ModifyState:
                 )
         if dml.router is not None:
             self._triggers[event].after(old, new)
-        self._result.add([new or old or ()])
+        returned = new or old or ()
+        if dml.returns_changes:
+            absent = (None,) * (1 + dml.width)
+            before, after = ((True, *row[: dml.width]) if row else absent for row in (old, new))
+            returned = (event, *before, *after, *returned)
+        self._result.add([returned])
 
     def finish(self) -> tuple[int, Sequence[Row]]:
         """Queue the AFTER STATEMENT triggers; return the count and RETURNING's rows."""

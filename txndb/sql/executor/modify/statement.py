@@ -82,6 +82,10 @@ class CompiledDml:
         layout = plan.layout if isinstance(plan, InsertPlan) else plan.input.layout
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
             layout = layout | {plan.conflict.was_updated_id: self.width}
+        self.returns_changes = plan.change_layout is not None
+        if plan.change_layout is not None:
+            prefix_width = 1 + 2 * (1 + self.width)
+            layout = {col: slot + prefix_width for col, slot in layout.items()} | plan.change_layout
         self.returning = (
             None if plan.returning is None else bounded_project(Codegen(layout, params), plan.returning)
         )

@@ -38,6 +38,23 @@ class ConflictTarget(NamedTuple):
     constraint: str | None
 
 
+class Returning(NamedTuple):
+    targets: tuple[ast.Target, ...]
+    aliases: tuple[ast.RowAlias, ...]
+
+
+def returning(
+    ctx: ParseContext, pos: int, aliases: list[ast.RowAlias] | None, targets: list[ast.Target]
+) -> Returning:
+    return Returning(tuple(targets), tuple(aliases or ()))
+
+
+def row_alias(ctx: ParseContext, pos: int, row: str, alias: str) -> ast.RowAlias:
+    if row not in ("old", "new"):
+        raise ctx.fail(pos)
+    return ast.RowAlias(row, alias, pos=pos)
+
+
 def insert(
     ctx: ParseContext,
     pos: int,
@@ -46,7 +63,7 @@ def insert(
     alias: Token | None,
     source: InsertSource,
     on_conflict: ast.OnConflict | None,
-    returning: list[ast.Target] | None,
+    returning: Returning | None,
 ) -> ast.Insert:
     parts = tuple(c.target if isinstance(c, _Part) else None for c in source.columns)
     return ast.Insert(
@@ -56,11 +73,12 @@ def insert(
         tuple(column.pos for column in source.columns),
         source.query,
         on_conflict,
-        tuple(returning or ()),
+        returning.targets if returning else (),
         tuple(with_ or ()),
         source.overriding,
         pos=pos,
         parts=parts if any(parts) else (),
+        row_aliases=returning.aliases if returning else (),
     )
 
 
@@ -141,7 +159,7 @@ def update(
     assignments: list[ast.Assignment],
     from_: list[ast.FromItem] | None,
     where: ast.Expr | None,
-    returning: list[ast.Target] | None,
+    returning: Returning | None,
 ) -> ast.Update:
     return ast.Update(
         table,
@@ -149,8 +167,9 @@ def update(
         tuple(assignments),
         tuple(from_ or ()),
         where,
-        tuple(returning or ()),
+        returning.targets if returning else (),
         tuple(with_ or ()),
+        row_aliases=returning.aliases if returning else (),
         pos=pos,
     )
 
@@ -191,8 +210,15 @@ def delete(
     alias: str | None,
     using: list[ast.FromItem] | None,
     where: ast.Expr | None,
-    returning: list[ast.Target] | None,
+    returning: Returning | None,
 ) -> ast.Delete:
     return ast.Delete(
-        table, alias, tuple(using or ()), where, tuple(returning or ()), tuple(with_ or ()), pos=pos
+        table,
+        alias,
+        tuple(using or ()),
+        where,
+        returning.targets if returning else (),
+        tuple(with_ or ()),
+        row_aliases=returning.aliases if returning else (),
+        pos=pos,
     )

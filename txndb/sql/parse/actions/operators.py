@@ -109,6 +109,12 @@ def suffix_normalized(ctx: ParseContext, pos: int, negated: Token | None, form: 
     return Postfix(precedence.IS, pos, apply)
 
 
+def suffix_at_local(ctx: ParseContext, pos: int) -> Postfix:
+    return Postfix(
+        precedence.AT, pos, lambda arg: ast.FunctionCall(("pg_catalog", "timezone"), (arg,), pos=pos)
+    )
+
+
 def suffix_isnull(ctx: ParseContext, pos: int, word: Token) -> Postfix:
     return suffix_is(ctx, pos, word if word.kind == "NOTNULL" else None, "NULL")
 

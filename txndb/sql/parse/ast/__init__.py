@@ -16,4 +16,5 @@ Invariants
 from txndb.sql.parse.ast.objects import *  # noqa: F403 - this module only gathers the nodes
 from txndb.sql.parse.ast.partitions import *  # noqa: F403 - this module only gathers the nodes
 from txndb.sql.parse.ast.queries import *  # noqa: F403 - this module only gathers the nodes
+from txndb.sql.parse.ast.sql_json import *  # noqa: F403 - this module only gathers the nodes
 from txndb.sql.parse.ast.statements import *  # noqa: F403 - this module only gathers the nodes

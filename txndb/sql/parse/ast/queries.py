@@ -544,7 +544,7 @@ class CommonTable(Node, frozen=True, eq=False):
 
     name: str
     columns: tuple[str, ...]
-    query: Query | Insert | Update | Delete
+    query: Query | Insert | Update | Delete | Merge
     materialized: bool | None = None
     recursive: bool = False
     """A recursive CTE may reference itself and the other items of its WITH."""
@@ -659,6 +659,13 @@ class OnConflict(Node, frozen=True, eq=False):
     where: Expr | None = None
 
 
+class RowAlias(Node, frozen=True, eq=False):
+    """`OLD AS alias` or `NEW AS alias` in `RETURNING WITH (…)`. `row` is "old" or "new"."""
+
+    row: str
+    alias: str
+
+
 class Insert(Statement, frozen=True, eq=False):
     """INSERT. `source` is None for DEFAULT VALUES, and `columns` is () without a column list."""
 
@@ -676,6 +683,7 @@ class Insert(Statement, frozen=True, eq=False):
 
     The tuple is empty if all entries are whole columns.
     """
+    row_aliases: tuple[RowAlias, ...] = ()
 
 
 class Update(Statement, frozen=True, eq=False):
@@ -686,6 +694,7 @@ class Update(Statement, frozen=True, eq=False):
     where: Expr | None = None
     returning: tuple[Target, ...] = ()
     with_: tuple[CommonTable, ...] = ()
+    row_aliases: tuple[RowAlias, ...] = ()
 
 
 class Delete(Statement, frozen=True, eq=False):
@@ -695,6 +704,7 @@ class Delete(Statement, frozen=True, eq=False):
     where: Expr | None = None
     returning: tuple[Target, ...] = ()
     with_: tuple[CommonTable, ...] = ()
+    row_aliases: tuple[RowAlias, ...] = ()
 
 
 class MergeWhen(Node, frozen=True, eq=False):
@@ -706,6 +716,8 @@ class MergeWhen(Node, frozen=True, eq=False):
     matched: bool
     condition: Expr | None
     action: Insert | Update | Delete | None
+    by_source: bool = False
+    """Whether the clause is NOT MATCHED BY SOURCE, for the target's rows that no source row matches."""
 
 
 class Merge(Statement, frozen=True, eq=False):
@@ -715,3 +727,5 @@ class Merge(Statement, frozen=True, eq=False):
     on: Expr
     whens: tuple[MergeWhen, ...]
     with_: tuple[CommonTable, ...] = ()
+    returning: tuple[Target, ...] = ()
+    row_aliases: tuple[RowAlias, ...] = ()

@@ -536,7 +536,7 @@ class Analyze(Statement, frozen=True, eq=False):
 
 
 class CopyOptions(Node, frozen=True, eq=False):
-    """The options of COPY. None means the format's default. A `force_quote` of ("*",) means all columns."""
+    """The options of COPY. None means the format's default. A `force_…` of ("*",) means all columns."""
 
     format: Lit["text", "csv", "binary"] = "text"
     delimiter: str | None = None
@@ -550,6 +550,10 @@ class CopyOptions(Node, frozen=True, eq=False):
     force_quote: tuple[str, ...] = ()
     force_not_null: tuple[str, ...] = ()
     force_null: tuple[str, ...] = ()
+    default: str | None = None
+    on_error: Lit["stop", "ignore"] = "stop"
+    reject_limit: int = 0
+    log_verbosity: Lit["default", "verbose", "silent"] = "default"
 
 
 class Copy(Statement, frozen=True, eq=False):

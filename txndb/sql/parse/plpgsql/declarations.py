@@ -62,15 +62,26 @@ def _typed_variable(r: TokenStream, name: str) -> pl.Variable:
     parts = r.dotted_name()
     if r.take("%"):
         if r.take("rowtype"):
-            return pl.Variable(name, TypeOfColumn((*parts, ""), pos=position))
+            return pl.Variable(name, TypeOfColumn((*parts, ""), pos=position), is_array=_array_marks(r))
         r.expect("type")
         like, parts = r.find(parts) or (None, parts)
-        return pl.Variable(name, TypeOfColumn(parts, pos=position), like)
+        return pl.Variable(name, TypeOfColumn(parts, pos=position), like, is_array=_array_marks(r))
     r.skip_to(";", ":=", "=", "default", "not", "collate", ",", ")")
     cast = first_target(r.parse_sql(first, "SELECT NULL::", r.text_from(first) + " AS x"))
     if not isinstance(cast, ast.Cast):
         raise r.error(ahead=first - r.at)
     return pl.Variable(name, replace(cast.type, pos=position))
+
+
+def _array_marks(r: TokenStream) -> bool:
+    """Consume the ARRAY or the brackets after %TYPE or %ROWTYPE, and return whether there are any."""
+    is_array = bool(r.take("array"))
+    while r.take("["):
+        is_array = True
+        if r.word() != "]":
+            r.value("INTEGER")
+        r.expect("]")
+    return is_array
 
 
 def _scroll(r: TokenStream) -> bool:
@@ -117,7 +128,7 @@ def read_open(r: TokenStream) -> pl.Open:
     given: dict[int, pl.Sql] = {}
     for parameter in cursor.parameters:
         r.expect("," if given else "(")
-        named = r.word(1) == ":="
+        named = r.word(1) in (":=", "=>")
         which = by_name.get(r.token().value) if named else parameter
         if which is None or which in given:
             raise r.error(f'cursor "{cursor.name}" has no such argument, or it is given twice')

@@ -21,7 +21,7 @@ from txndb.sql.parse.plpgsql.declarations import read_close, read_fetch, read_op
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 
 _OPTIONS: Final = words("errcode message detail hint column constraint datatype table schema")
-_CURRENT: Final = words("row_count pg_context")
+_CURRENT: Final = words("row_count pg_context pg_routine_oid")
 _STACKED: Final = words(
     """returned_sqlstate column_name constraint_name pg_datatype_name message_text table_name schema_name
     pg_exception_detail pg_exception_hint pg_exception_context pg_context"""

@@ -36,6 +36,8 @@ class Variable(msgspec.Struct, frozen=True):
     constant: bool = False
     not_null: bool = False
     default: Sql | None = None
+    is_array: bool = False
+    """Whether the variable is an array of what %TYPE or %ROWTYPE names."""
     query: Sql | None = None
     """The query, if the variable is declared as `CURSOR FOR query`. `parameters` holds the cursor's parameters."""
     parameters: tuple[int, ...] = ()

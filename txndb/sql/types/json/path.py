@@ -21,7 +21,8 @@ from txndb.primitives.datum import Datum
 from txndb.sql.large_values import PART_BYTES, Progress, paced, pause
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
-from txndb.sql.types.json.pathtext import Node, like_regex, parse
+from txndb.sql.types.json.pathcasts import CONVERSIONS, convert
+from txndb.sql.types.json.pathtext import DATETIME_METHODS, Node, like_regex, parse
 from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.scalars import KINDS
 from txndb.sql.types.json.text import dump, load
@@ -215,13 +216,15 @@ class _Run:
             number, _ = self.objects.setdefault(id(value), (len(self.objects), value))
             for key, inner in value.items():
                 yield {"id": number, "key": key, "value": inner}
-        elif name == "datetime":
+        elif name in CONVERSIONS:
+            yield convert(name, value, kind, step[2])
+        elif name in DATETIME_METHODS:
             if kind != "string":
                 raise sql_error(
                     SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION,
-                    "jsonpath item method .datetime() can only be applied to a string",
+                    f"jsonpath item method .{name}() can only be applied to a string",
                 )
-            yield pathtimes.read(value, step[2])
+            yield pathtimes.apply_method(name, value, step[2], self.ctx)
         else:
             if kind != "number":
                 message = f"jsonpath item method .{name}() can only be applied to a numeric value"
@@ -334,7 +337,7 @@ class _Run:
         return found
 
 
-def _of_data(error: SqlError) -> bool:
+def is_data_error(error: SqlError) -> bool:
     """Whether an error is a data exception, which filters and `silent` suppress."""
     return error.code[:2] == "22"
 
@@ -343,7 +346,7 @@ def _found(values: Iterator[Any]) -> list[Any]:
     try:
         return list(values)
     except SqlError as error:
-        if _of_data(error):
+        if is_data_error(error):
             raise _Unknown from None
         raise
 
@@ -407,10 +410,24 @@ def _run(
             if any_ and run.lax:
                 break
     except SqlError as error:
-        if silent and _of_data(error):
+        if silent and is_data_error(error):
             return found, True
         raise
     return found, False
+
+
+def items_of(
+    root: Any, path: str, variables: dict[str, Any], ctx: EvalContext, *, only_any: bool = False
+) -> list[Any]:
+    """Evaluate a JSON path over loaded values for SQL/JSON. With `only_any`, lax mode stops at the first item."""
+    mode, tree = parse(path)
+    run = _Run(mode, root, variables, ctx)
+    items = []
+    progress = Progress()
+    for item in islice(run.values(tree, root), 1 if only_any and run.lax else None):
+        progress.add(PART_BYTES)
+        items.append(item)
+    return items
 
 
 def query_array(*args: Datum, ctx: EvalContext | None = None) -> str:

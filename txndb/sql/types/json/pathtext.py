@@ -16,23 +16,31 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, Progress, pause, text_cache
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
-from txndb.sql.types.numeric import decimals
+from txndb.sql.types.numeric import decimals, notation
 
 Node = tuple[Any, ...]
 
+_DIGITS: Final = notation.DIGITS
 _TOKEN: Final = re.compile(
-    r"""\s*(?:
+    rf"""\s*(?:
     (?P<string>"(?>[^"\\]++|\\.)*+")
-    |(?P<number>(?>(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?>[eE][+-]?[0-9]+)?+(?!\w))
+    |(?P<number>(?>(?!0[xXoObB]_)(?:{notation.OTHER_BASE})
+      |(?>(?:0|(?!0){_DIGITS})(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?>[eE][+-]?{_DIGITS})?+)(?!\w))
     |(?P<variable>\$(?:"(?>[^"\\]++|\\.)*+"|\w+))
-    |(?P<mark>\*\*|&&|\|\||==|!=|<>|<=|>=|[$@.\[\](){},?!*+\-/%<>=])
-    |(?P<word>(?!\d)(?:\w++|\\u\{\w*\}|\\.)+)
+    |(?P<mark>\*\*|&&|\|\||==|!=|<>|<=|>=|[$@.\[\](){{}},?!*+\-/%<>=])
+    |(?P<word>(?!\d)(?:\w++|\\u\{{\w*\}}|\\.)+)
     )""",
     re.VERBOSE | re.DOTALL,
 )
 _COMPARISONS: Final = ("==", "!=", "<>", "<", "<=", ">", ">=")
 _PREDICATES: Final = frozenset(("or", "and", "not", "compare", "exists", "regex", "starts", "unknown"))
-_METHODS: Final = ("type", "size", "double", "ceiling", "floor", "abs", "keyvalue", "datetime")
+_TIME_METHODS: Final = ("time", "time_tz", "timestamp", "timestamp_tz")
+DATETIME_METHODS: Final = ("datetime", "date", *_TIME_METHODS)
+_METHODS: Final = (
+    *("type", "size", "double", "ceiling", "floor", "abs", "keyvalue"),
+    *("bigint", "boolean", "decimal", "integer", "number", "string", *DATETIME_METHODS),
+)
+_DATETIME_CALL: Final = re.compile(rf"\.(?:{'|'.join(DATETIME_METHODS)})\(")
 _LITERALS: Final = {"true": True, "false": False, "null": None}
 
 
@@ -221,7 +229,7 @@ class _Parser:
         if kind == "string":
             return "value", _unquoted(text)
         if kind == "number":
-            return "value", decimals.parse_numeric(text)
+            return "value", notation.parse_numeric(text)
         if text in _LITERALS:
             return "value", _LITERALS[text]
         self.at -= 1
@@ -242,10 +250,33 @@ class _Parser:
             self.at -= 1
             self.fail()
         if text in _METHODS and self.take("("):
-            template = self.string() if text == "datetime" and self.mark != ")" else None
+            arguments = () if self.mark == ")" else self.arguments(text)
             self.need(")")
-            return "method", text, template
+            return "method", text, arguments
         return "member", _unescaped(text)
+
+    def arguments(self, method: str) -> tuple[str | int, ...]:
+        if method == "datetime":
+            return (self.string(),)
+        if method in _TIME_METHODS:
+            return (self.integer(),)
+        if method != "decimal":
+            self.fail()
+        precision = self.signed_integer()
+        return (precision, self.signed_integer()) if self.take(",") else (precision,)
+
+    def signed_integer(self) -> int:
+        if self.take("-"):
+            return -self.integer()
+        self.take("+")
+        return self.integer()
+
+    def integer(self) -> int:
+        digits = notation.plain_input(self.tokens[self.at][1]) if self.at < len(self.tokens) else ""
+        if not re.fullmatch("[0-9]{1,9}", digits):
+            self.fail()
+        self.at += 1
+        return int(digits)
 
     def deep(self) -> Node:
         if not self.take("{"):
@@ -256,12 +287,7 @@ class _Parser:
         return "deep", low, high
 
     def level(self) -> int | None:
-        if self.take("last"):
-            return None
-        if self.at >= len(self.tokens) or not re.fullmatch("[0-9]{1,9}", self.tokens[self.at][1]):
-            self.fail()
-        self.at += 1
-        return int(self.tokens[self.at - 1][1])
+        return None if self.take("last") else self.integer()
 
     def subscripts(self) -> Node:
         if self.take("*"):
@@ -342,6 +368,11 @@ def parse(text: str) -> Node:
     return _Parser(text).whole()
 
 
+def has_datetime_methods(path: str) -> bool:
+    """Whether a JSONPATH value may make dates or times, so that its result may depend on the session's time zone."""
+    return _DATETIME_CALL.search(path) is not None
+
+
 # --- writing
 
 
@@ -405,8 +436,8 @@ def _step_text(step: Node) -> str:
             return ".*"
         case ("items",):
             return "[*]"
-        case ("method", name, template):
-            return f".{name}({'' if template is None else encode_basestring(template)})"
+        case ("method", name, arguments):
+            return f".{name}({','.join(map(dump, arguments))})"
         case ("filter", condition):
             return f"?({_text(condition, -1)})"
         case ("deep", low, high):

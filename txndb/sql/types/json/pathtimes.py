@@ -1,16 +1,17 @@
-"""Parses and compares the date and time values that the JSON path method `.datetime()` produces from strings."""
+"""Parses and compares the date and time values that JSON path methods such as `.datetime()` produce from strings."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.datetime import calendar
+from txndb.sql.types.datetime import calendar, clock
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.fromtemplate import TemplateFields
+from txndb.sql.types.zones import Zone
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
 _ISO: Final = (
@@ -37,6 +38,23 @@ class PathDateTime(NamedTuple):
             return "date"
         return (
             f"time{'' if self.days is None else 'stamp'} with{'out' if self.east is None else ''} time zone"
+        )
+
+    def as_value(self) -> tuple[str, int]:
+        """Return the name of the SQL type, and the value, that this stands for."""
+        if self.time_us is None:
+            return "date", self.days or 0
+        if self.days is None:
+            return (
+                ("time", self.time_us)
+                if self.east is None
+                else ("timetz", clock.timetz_of(self.time_us, -self.east))
+            )
+        local_us = self.days * DAY_US + self.time_us
+        return (
+            ("timestamp", local_us)
+            if self.east is None
+            else ("timestamptz", local_us - self.east * SECOND_US)
         )
 
     def __str__(self) -> str:
@@ -67,6 +85,64 @@ def read(text: str, template: str | None) -> PathDateTime:
     return PathDateTime(days, found.time_us() if timed else None, found.offset())
 
 
+def of_value(type_name: str, value: int, ctx: EvalContext) -> PathDateTime:
+    """Convert a SQL date, time or timestamp. An instant gets the offset of the session's time zone."""
+    if type_name == "time":
+        return PathDateTime(None, value, None)
+    if type_name == "timetz":
+        time_us, west = clock.timetz_parts(value)
+        return PathDateTime(None, time_us, -west)
+    if type_name == "date":
+        return PathDateTime(value, None, None)
+    if calendar.is_infinite(value):
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "an infinite timestamp cannot be passed to a JSON path"
+        )
+    east = ctx.zone.offset_at(value) if type_name == "timestamptz" else None
+    days, time_us = divmod(value + (east or 0) * SECOND_US, DAY_US)
+    return PathDateTime(days, time_us, east)
+
+
+def _session_zone(ctx: EvalContext | None, source: str, target: str) -> Zone:
+    if ctx is None:
+        message = f"cannot convert value from {source} to {target} without time zone usage"
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, message, hint="Use *_tz() function for time zone support."
+        )
+    return ctx.zone
+
+
+def apply_method(method: str, text: str, arguments: tuple[Any, ...], ctx: EvalContext | None) -> PathDateTime:
+    """Implement `.datetime()`, `.date()`, `.time()`, `.time_tz()`, `.timestamp()` and `.timestamp_tz()`."""
+    if method == "datetime":
+        return read(text, arguments[0] if arguments else None)
+    given = read(text, None)
+    days, time_us, east = given
+    is_time = method in ("time", "time_tz")
+    is_zoned = method.endswith("_tz")
+    lacks_part = time_us is None if is_time else days is None
+    if lacks_part or (method == "time_tz" and days is not None and east is None):
+        message = f'{method} format is not recognized: "{text}"'
+        raise sql_error(SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION, message)
+    local_us = (days or 0) * DAY_US + (time_us or 0)
+    if is_zoned != (east is not None) or (method == "time_tz" and days is not None):
+        zone = _session_zone(ctx, given.kind, method)
+        if east is None:
+            east = zone.offset_at(ctx.now_us()) if ctx and days is None else zone.offset_of_local(local_us)
+        elif days is not None:
+            instant_us = local_us - east * SECOND_US
+            east = zone.offset_at(instant_us)
+            local_us = instant_us + east * SECOND_US
+    if is_time:
+        local_us %= DAY_US
+    if arguments:
+        local_us = calendar.round_timestamp(local_us, min(arguments[0], 6))
+    if is_time:
+        return PathDateTime(None, local_us, east if is_zoned else None)
+    days, time_us = divmod(local_us, DAY_US)
+    return PathDateTime(days, None if method == "date" else time_us, east if is_zoned else None)
+
+
 def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
     """Return a comparison key for each of two values, or None if they are incomparable because only one has a date.
 
@@ -80,11 +156,7 @@ def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> lis
         local = (one.days or 0) * DAY_US + (one.time_us or 0)
         east = one.east or 0
         if one.east is None and other.east is not None:
-            if ctx is None:
-                message = f"cannot convert value from {one.kind} to {other.kind} without time zone usage"
-                raise sql_error(
-                    SqlState.FEATURE_NOT_SUPPORTED, message, hint="Use *_tz() function for time zone support."
-                )
-            east = ctx.zone.offset_at(ctx.now_us()) if one.days is None else ctx.zone.offset_of_local(local)
+            zone = _session_zone(ctx, one.kind, other.kind)
+            east = zone.offset_at(ctx.now_us()) if ctx and one.days is None else zone.offset_of_local(local)
         keys.append((local - east * SECOND_US, -east if one.days is None else 0))
     return keys

@@ -10,10 +10,10 @@ from txndb.errors import SqlError
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.whitespace import BLANKS
 
-_DIGITS: Final = r"[0-9]++(?>_[0-9]++)*+"
+DIGITS: Final = r"[0-9]++(?>_[0-9]++)*+"
 OTHER_BASE: Final = r"0[xX](?>_?[0-9a-fA-F]++)++|0[oO](?>_?[0-7]++)++|0[bB](?>_?[01]++)++"
 NUMBER: Final = re.compile(
-    rf"{OTHER_BASE}|(?:{_DIGITS}(?:\.(?!\.)(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?"
+    rf"{OTHER_BASE}|(?:{DIGITS}(?:\.(?!\.)(?:{DIGITS})?)?|\.{DIGITS})(?:[eE][+-]?{DIGITS})?"
 )
 """A number without a sign, in any notation."""
 _BITS_MAX: Final = 4 * decimals.DIGITS_BEFORE_POINT_MAX
