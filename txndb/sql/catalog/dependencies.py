@@ -87,8 +87,8 @@ class Address(NamedTuple):
     """Identifies a node of the dependency graph: a catalog object, or a part of one such as a column or an index.
 
     `part` is "" for the whole object. `key` selects the part: a column position for a column or its default, a name for
-    a CHECK, and otherwise an id. The part "rule" is the query of a view. The part "key" is the unique index over the
-    column positions in `key`, or the primary key if `key` is None.
+    a CHECK, and otherwise an id. The part "rule" is the query of a view. The part "key" is the index that
+    `TableDesc.referenced_index` returns for the arguments in `key`, or the primary key if `key` is None.
     """
 
     object_id: int
@@ -193,7 +193,7 @@ def _of_table(table: TableDesc) -> Iterator[Edge]:
             source := Address(own, "foreign key", key.id), own, key.columns, automatic=True
         )
         yield from _on_columns(source, key.table_id, key.referenced, automatic=False)
-        yield Edge(source, Address(key.table_id, "key", key.referenced))
+        yield Edge(source, Address(key.table_id, "key", (key.referenced, key.has_period)))
     for policy in table.policies:
         yield Edge(source := Address(own, "policy", policy.id), Address(own), True)
         yield from (*_of_definition(source, policy.using), *_of_definition(source, policy.check))

@@ -152,6 +152,16 @@ class PolicyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     comment: str = ""
 
 
+class NotNullDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A NOT NULL constraint (see `not_nulls`). An empty name stands for the default one."""
+
+    name: str = ""
+    no_inherit: bool = False
+    local: bool = True
+    """False if the constraint is only inherited from a parent."""
+    comment: str = ""
+
+
 class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """A column. `missing` is the text form of its value in rows that are older than the column."""
 
@@ -160,6 +170,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     type_oid: int
     typmod: int = -1
     not_null: bool = False
+    """Whether the column has a NOT NULL constraint that is valid, so that it is NULL in no row."""
     default: Definition | None = None
     missing: str | None = None
     sequence_id: int = 0
@@ -169,7 +180,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """GENERATED … AS IDENTITY: "a" for ALWAYS (overridden only by OVERRIDING SYSTEM VALUE), "d" for BY DEFAULT."""
     comment: str = ""
     generated: Definition | None = None
-    """GENERATED ALWAYS AS (…) STORED. It is evaluated whenever the row is written."""
+    """GENERATED ALWAYS AS (…). It is evaluated whenever the row is written, unless `is_computed_on_read` is set."""
     domain_id: int = 0
     """The declared domain of the column or its elements, or 0. `type_oid` is then the domain's base type."""
     fields: tuple[ColumnDesc, ...] = ()
@@ -193,6 +204,20 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     parameters and to jsonb. Nodes from before `Since.ROUTINE_COLLATIONS` do not apply them, and may compute other
     values.
     """
+    is_computed_on_read: bool = False
+    """Whether this is a VIRTUAL generated column. Rows hold NULL at its position (`binder.query.virtual_columns`)."""
+    not_null_constraint: NotNullDesc | None = None
+    """The NOT NULL constraint, unless all its properties are the defaults. Without `not_null` it is NOT VALID."""
+
+    @property
+    def refuses_nulls(self) -> bool:
+        """Whether the column has a NOT NULL constraint, which older rows may violate."""
+        return self.not_null or self.not_null_constraint is not None
+
+    @property
+    def has_parent_identity(self) -> bool:
+        """Whether this is a partition's copy of an identity column. It uses the sequence of that column."""
+        return bool(self.identity) and self.default is None
 
 
 def column_type(column: ColumnDesc | KeyPart) -> SqlType:
@@ -200,6 +225,8 @@ def column_type(column: ColumnDesc | KeyPart) -> SqlType:
     return type_by_oid(column.type_oid).with_typmod(column.typmod).with_collation(column.collation)
 
 
+HEAP: Final = 2
+"""The oid of the only table access method."""
 INDEX_METHODS: Final = {
     "btree": 403,
     "hash": 405,
@@ -269,6 +296,10 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     rejected_fingerprints: tuple[str, ...] = ()
     """The fingerprints of the ICU libraries that were found to generate different sort keys from the stored ones."""
+    temporal_key: str = ""
+    """If this EXCLUDE constraint implements a key WITHOUT OVERLAPS, "PRIMARY KEY" or "UNIQUE". Even as a primary
+    key it is a secondary index, and the table's rows are stored under hidden row ids.
+    """
 
     @property
     def classes(self) -> list[OperatorClass]:
@@ -300,6 +331,8 @@ class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     no_inherit: bool = False
     local: bool = True
     """False if the constraint is only inherited from a parent."""
+    enforced: bool = True
+    """A constraint that is NOT ENFORCED checks no row, and is never valid."""
 
 
 class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -325,6 +358,10 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     comment: str = ""
     parent_id: int = 0
     """In a partition, the id of the parent's foreign key from which this one was cloned."""
+    enforced: bool = True
+    """A key that is NOT ENFORCED has neither checks nor actions, and is never valid."""
+    has_period: bool = False
+    """Whether the last column is a PERIOD. The referenced index is then a temporal key."""
 
 
 class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -587,6 +624,18 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         """Return the user-visible indexes, which exclude the primary index over a hidden row id."""
         return self.all_indexes if self.has_primary_key else self.indexes
 
+    @property
+    def declared_primary_key(self) -> IndexDesc | None:
+        """The index of the PRIMARY KEY constraint, which may be a temporal key."""
+        if self.has_primary_key:
+            return self.primary
+        return next((index for index in self.indexes if index.temporal_key == "PRIMARY KEY"), None)
+
+    def with_column(self, column: ColumnDesc) -> TableDesc:
+        """Return the table with `column` in place of the column at the same position."""
+        columns = tuple(column if old.position == column.position else old for old in self.columns)
+        return replace(self, columns=columns)
+
     def with_index(self, index: IndexDesc) -> TableDesc:
         """Return the table with `index` in place of the index with the same id."""
         primary, *others = (index if one.id == index.id else one for one in self.all_indexes)
@@ -603,12 +652,19 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         keys = tuple(replace(one, **changes) if one.name == called else one for one in self.foreign_keys)
         return replace(self, checks=checks, foreign_keys=keys)
 
-    def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
+    def referenced_index(self, positions: Collection[int], has_period: bool = False) -> IndexDesc | None:
         """Return the unique index over exactly these columns, which a foreign key to them needs.
+
+        A foreign key whose last column is a PERIOD needs a temporal key instead, which ends in the same column.
 
         An index that gives a column another collation serves only if there is no other.
         """
         wanted = set(positions)
+        if has_period:
+            temporal = (
+                index for index in self.indexes if index.temporal_key and set(index.columns) == wanted
+            )
+            return next((index for index in temporal if index.columns[-1] == list(positions)[-1]), None)
         usable = [index for index in self.named_indexes if index.unique and index.valid and index.where < 0]
         for index in usable:
             if set(index.columns) == wanted:
@@ -946,6 +1002,8 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
     acl: Acl | None = None
     recorded: Recorded = ()
     collation: Collation | None = None
+    not_null_constraint: NotNullDesc | None = None
+    """A domain's NOT NULL constraint, unless all its properties are the defaults."""
 
     @property
     def oid(self) -> int:

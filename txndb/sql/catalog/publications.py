@@ -43,8 +43,8 @@ def with_replica_identity(table: TableDesc, identity: str) -> TableDesc:
 def identity_index(table: TableDesc) -> IndexDesc | None:
     """Return the index that serves as the replica identity, if any."""
     match replica_identity(table):
-        case "d" if table.has_primary_key and not table.primary.deferral:
-            return table.primary
+        case "d" if (primary := table.declared_primary_key) and not primary.deferral:
+            return primary
         case "i":
             return next(
                 (index for index in table.named_indexes if index.valid and recorded(index, "indisreplident")),

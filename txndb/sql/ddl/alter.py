@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error, statement_name
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression, recorded
-from txndb.sql.ddl import alter_options, columns, constraints
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
+from txndb.sql.catalog.not_nulls import with_stored_not_nulls
+from txndb.sql.ddl import alter_options, columns, constraints, not_nulls
 from txndb.sql.ddl.colocation import named_group
-from txndb.sql.ddl.columns import refuse_nulls, with_column, with_free
+from txndb.sql.ddl.columns import with_free
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
@@ -54,6 +55,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
         table = c.current(table)
+        action = not_nulls.as_column_action(c, table, action)
         if table.strategy or table.parent_ids or table.child_ids:
             await AlterRecursion(c, _perform, only=node.table.only).alter(table, action)
         else:
@@ -99,7 +101,7 @@ def _turn(action: ast.AlterAction) -> int:
             return 1
         case ast.AddColumn():
             return 2
-        case ast.SetNotNull():
+        case ast.SetNotNull() | ast.SetExpression():
             return 3
         case ast.AddConstraint(constraint=ast.PrimaryKey() | ast.Unique()):
             return 4
@@ -160,44 +162,28 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
         raise sql_error(SqlState.SYNTAX_ERROR, message, hint=hint)
     with unlocated():
         default = action.expr and define_default(c.statement(), column, action.expr)
-    return with_column(table, replace(column, default=default))
-
-
-async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) -> TableDesc:
-    column = column_of(table, action.column)
-    if not action.not_null:
-        _refuse_identity(table, column)
-        if table.has_primary_key and column.position in table.primary.columns:
-            raise sql_error(SqlState.INVALID_TABLE_DEFINITION, f'column "{column.name}" is in a primary key')
-        if any(column.position in one.columns and recorded(one, "indisreplident") for one in table.indexes):
-            raise sql_error(
-                SqlState.INVALID_TABLE_DEFINITION,
-                f'column "{column.name}" is in index used as replica identity',
-            )
-    elif not column.not_null:
-        await refuse_nulls(c, table, column)
-    return with_column(table, replace(column, not_null=action.not_null))
+    return table.with_column(replace(column, default=default))
 
 
 async def _rename_table(c: DdlContext, table: TableDesc, action: ast.RenameTable) -> TableDesc:
     c.check_name_free(table.schema_id, action.new)
-    return replace(table, name=action.new)
+    return replace(with_stored_not_nulls(c.catalog, table), name=action.new)
 
 
 async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColumn) -> TableDesc:
     column_of(table, action.old)
-    table = with_free(table, action.new)
+    table = with_free(with_stored_not_nulls(c.catalog, table), action.new)
     if table.column(action.new) is not None:
         raise sql_error(
             SqlState.DUPLICATE_COLUMN, f'column "{action.new}" of relation "{table.name}" already exists'
         )
-    table = with_column(table, replace(column_of(table, action.old), name=action.new))
+    table = table.with_column(replace(column_of(table, action.old), name=action.new))
     key = tuple(
         replace(part, column=action.new) if part.column == action.old else part
         for part in table.partition_key
     )
     for column in filter(holds_index_expression, table.columns):
-        table = with_column(table, replace(column, name=expression_name(c, table, column.generated)))
+        table = table.with_column(replace(column, name=expression_name(c, table, column.generated)))
     return replace(table, partition_key=key)
 
 
@@ -233,7 +219,9 @@ _ACTIONS: dict[type, Action] = {
     RowSecurity: _row_security,
     EnableTrigger: enable_trigger,
     ast.SetDefault: _set_default,
-    ast.SetNotNull: _set_not_null,
+    ast.SetNotNull: not_nulls.set_not_null,
+    ast.SetExpression: columns.set_expression,
+    ast.SetAccessMethod: alter_options.set_access_method,
     ast.RenameTable: _rename_table,
     ast.RenameColumn: _rename_column,
 }

@@ -12,11 +12,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import IndexDesc, SequenceDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.colocation import check_group_key, in_tablespace
-from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.indexes import rebuild_table
 from txndb.sql.ddl.lookup import column_of
-from txndb.sql.ddl.options import record, with_column_storage, with_parameters, with_persistence
+from txndb.sql.ddl.options import record, with_column_storage, with_parameters, with_persistence, with_storage
 from txndb.sql.parse import ast
 
 _STATISTICS_MAX: Final = 10_000
@@ -27,7 +26,7 @@ async def set_options(c: DdlContext, table: TableDesc, action: ast.SetOptions) -
         return await _set_tablespace(c, table, action.tablespace)
     if action.column is None:
         return with_parameters(c, table, action)
-    return with_column(table, with_parameters(c, column_of(table, action.column), action))
+    return table.with_column(with_parameters(c, column_of(table, action.column), action))
 
 
 async def _set_tablespace(c: DdlContext, table: TableDesc, tablespace: str) -> TableDesc:
@@ -52,8 +51,12 @@ async def set_column_property(c: DdlContext, table: TableDesc, action: ast.SetCo
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"statistics target {value} is too low")
         if value > _STATISTICS_MAX:
             c.warn(f"lowering statistics target to {_STATISTICS_MAX}", SqlState.INVALID_PARAMETER_VALUE)
-        return with_column(table, record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
-    return with_column(table, with_column_storage(c, column, action.name, value))
+        return table.with_column(record(c, column, attstattarget=min(value, _STATISTICS_MAX)))
+    return table.with_column(with_column_storage(c, column, action.name, value))
+
+
+async def set_access_method(c: DdlContext, table: TableDesc, action: ast.SetAccessMethod) -> TableDesc:
+    return with_storage(c, record(c, table, relam=None), ast.Storage(method=action.method))
 
 
 async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersistence) -> TableDesc:
@@ -95,7 +98,7 @@ async def replica_identity(c: DdlContext, table: TableDesc, action: ast.ReplicaI
     if index := _index(table, action.index):
         message = f'cannot use index "{index.name}" as replica identity'
         columns = [table.column_at(position) for position in index.columns]
-        if not (index.unique or index.deferral) or index.operators:
+        if not index.temporal_key and (not (index.unique or index.deferral) or index.operators):
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail="It is not unique.")
         if index.deferral or index.where >= 0 or any(column.hidden for column in columns):
             raise sql_error(

@@ -21,11 +21,12 @@ from txndb.sql.catalog.descriptors import (
     is_rowid,
     rowid_name,
 )
+from txndb.sql.catalog.publications import publications_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.virtual import session_of
-from txndb.sql.ddl.backfill import contains_nulls, each_row, rewrite_table, rewrite_with_values
+from txndb.sql.ddl.backfill import contains_nulls, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.collations import named_collation, with_collation
-from txndb.sql.ddl.constraints import add_constraint, violated, violation_of
+from txndb.sql.ddl.constraints import add_constraint, test_check, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     SERIAL,
@@ -40,8 +41,8 @@ from txndb.sql.ddl.definitions import (
     bind_generated,
     define_default,
     define_generated,
-    row_binder,
     unlocated,
+    value_binder,
     with_drafts_defined,
 )
 from txndb.sql.ddl.dependents import check_type_change, drop_objects
@@ -50,20 +51,15 @@ from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
 from txndb.sql.ddl.index_columns import bind_index_columns, computing, reserve_position, with_new_column
 from txndb.sql.ddl.indexes import classes_after
 from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.not_nulls import refuse_nulls
 from txndb.sql.ddl.options import record
 from txndb.sql.ddl.sequences import alter_owned
 from txndb.sql.executor.codegen import Codegen, row_tuple
-from txndb.sql.executor.table import Row, TableCodec
+from txndb.sql.executor.table import Row
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
-
-
-def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
-    """Return the table with `column` in place of the column at the same position."""
-    columns = tuple(column if old.position == column.position else old for old in table.columns)
-    return replace(table, columns=columns)
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
@@ -71,7 +67,7 @@ def with_free(table: TableDesc, name: str) -> TableDesc:
     hidden = table.column(name)
     if hidden is None or not is_rowid(hidden):
         return table
-    return with_column(table, replace(hidden, name=rowid_name(c.name for c in table.columns)))
+    return table.with_column(replace(hidden, name=rowid_name(c.name for c in table.columns)))
 
 
 async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> TableDesc:
@@ -92,7 +88,8 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     default: Expr | None
     if source is not None:
         default = bind_generated(c.statement(), table, column, source)
-        each = True
+        default = None if column.is_computed_on_read else default
+        each = not column.is_computed_on_read
         column = replace(column, generated=define_generated(c.statement(), table, column, source))
     else:
         if isinstance(column.default, Draft):
@@ -102,9 +99,9 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         each = default is not None and _is_for_each_row(column, default)
     if default is not None and not each:
         column = replace(column, missing=_missing(c, column, default))
-    if column.not_null and column.missing is None and not each:
-        await refuse_nulls(c, table, column)
     changed = with_new_column(table, column)
+    if column.not_null and column.missing is None and not each:
+        await refuse_nulls(c, changed if column.is_computed_on_read else table, column)
     if default is not None and each:
         changed = await rewrite_with_values(c, table, changed, {column.position: default})
     for constraint in table_constraints(definition):
@@ -145,16 +142,6 @@ def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
     """
     (value,) = row_tuple(Codegen({}, 0), (default,))((), (), c.env)
     return None if value is None else types.format_text(column_type(column), value)
-
-
-async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> None:
-    """Raise 23502 if the column is NULL in any row."""
-
-    async def look(rows: list[Row]) -> None:
-        if any(row[column.position] is None for row in rows):
-            raise contains_nulls(table, column)
-
-    await each_row(c, TableCodec(table), look)
 
 
 async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -> TableDesc:
@@ -201,7 +188,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     check_type_change(c, table, old.position)
     using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
     oid, typmod, _, domain_id = type_of_column(c, replace(action.type, pos=0))
-    if old.identity and old.sequence_id:
+    if old.identity and old.sequence_id and not old.has_parent_identity:
         await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = replace(old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid))
     new = record(
@@ -210,6 +197,10 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         attstorage=None,
         attcompression=None,
     )
+    if new.is_computed_on_read and new.generated is not None:
+        return await _with_expression(
+            c, _retyped(c, table, new), new, restore(c.catalog, new.generated, table)
+        )
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
     rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(
@@ -219,9 +210,16 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         changed = await _rewrite(c, table, replace(new, missing=None), value)
     else:
         changed = _retyped(c, table, new)
+    return await _check_changed_values(c, changed, new, rewrites=rewrites)
+
+
+async def _check_changed_values(
+    c: DdlContext, changed: TableDesc, column: ColumnDesc, *, rewrites: bool
+) -> TableDesc:
+    """Store a table in which a column has a new type or new values, and check the constraints between rows."""
     c.apply([changed])
     await test_exclusions(c, changed, changed.indexes)
-    for child, key in _foreign_keys_with(c, changed, old.position):
+    for child, key in _foreign_keys_with(c, changed, column.position):
         check_types(c, child, key)
         if rewrites and key.valid:
             await test_rows(c, child, key)
@@ -230,7 +228,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
 
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
     """Bind the expression that computes the column's new value from the old row."""
-    binder = row_binder(c.statement(), table, "transform expressions")
+    binder = value_binder(c.statement(), table, "transform expressions")
     what = f'column "{new.name}"'
     hint = "You might need to add an explicit cast."
     if action.using is not None:
@@ -270,7 +268,7 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         return Draft(restore(c.catalog, one, table)) if new.position in one.own_columns else one
 
-    return with_drafts_defined(c, with_definitions(with_column(table, new), draft))
+    return with_drafts_defined(c, with_definitions(table.with_column(new), draft))
 
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
@@ -304,7 +302,7 @@ def _retype_index_columns(c: DdlContext, table: TableDesc) -> TableDesc:
         typmod = value.type.typmod
         fields = stored_fields(c.catalog, oid)
         column = replace(table.column_at(at), type_oid=oid, typmod=typmod, fields=fields)
-        table = with_column(table, with_collation(c, column, value.type.collation))
+        table = table.with_column(with_collation(c, column, value.type.collation))
     return table
 
 
@@ -323,6 +321,10 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
     """Run ADD GENERATED … AS IDENTITY, SET GENERATED or DROP IDENTITY."""
     column = column_of(table, action.column)
     named = f'column "{column.name}" of relation "{table.name}"'
+    if column.has_parent_identity:
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION, f"the identity of {named} can only be changed on its parent"
+        )
     if action.add:
         return await _add_identity(c, table, column, action)
     if not column.identity:
@@ -331,14 +333,14 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
             return table
         raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"{named} is not an identity column")
     if action.identity == "":
-        c.apply([with_column(table, replace(column, default=None))])
+        c.apply([table.with_column(replace(column, default=None))])
         await drop_objects(c, [Address(column.sequence_id)], cascade=False)
         return c.current(table)
     if action.options is not None:
         await alter_owned(c, column.sequence_id, action.options)
         table = c.current(table)
         column = column_of(table, action.column)
-    return with_column(table, replace(column, identity=action.identity or column.identity))
+    return table.with_column(replace(column, identity=action.identity or column.identity))
 
 
 async def _add_identity(
@@ -359,15 +361,48 @@ async def _add_identity(
     if column.default is not None:
         raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f"{named} already has a default value")
     column = await _with_sequence(c, table, column, action.options)
-    return with_column(table, replace(column, identity=action.identity))
+    return table.with_column(replace(column, identity=action.identity))
+
+
+async def set_expression(c: DdlContext, table: TableDesc, action: ast.SetExpression) -> TableDesc:
+    """Run SET EXPRESSION. A stored column is computed anew, and the constraints on the column are checked again."""
+    column = column_of(table, action.column)
+    if column.generated is None:
+        message = f'column "{column.name}" of relation "{table.name}" is not a generated column'
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+    with unlocated():
+        return await _with_expression(c, table, column, action.expr)
+
+
+async def _with_expression(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> TableDesc:
+    column = replace(column, generated=define_generated(c.statement(), table, column, expr))
+    if not column.is_computed_on_read:
+        value = bind_generated(c.statement(), table, column, expr)
+        return await _check_changed_values(c, await _rewrite(c, table, column, value), column, rewrites=True)
+    if publications_of(c.catalog, table):  # A row filter would be applied to changes from before this one.
+        message = (
+            f'the virtual column "{column.name}" cannot be changed while its table is part of a publication'
+        )
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
+    table = table.with_column(column)
+    if column.not_null:
+        await refuse_nulls(c, table, column)
+    for check in table.checks:
+        if check.valid and column.position in check.expression.own_columns:
+            await test_check(c, table, check)
+    return table
 
 
 async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpression) -> TableDesc:
     column = column_of(table, action.column)
+    if column.is_computed_on_read:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "DROP EXPRESSION is not supported for virtual generated columns"
+        )
     if column.generated is None:
         message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
         if not action.if_exists:
             raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
         c.note(f"{message}, skipping")
         return table
-    return with_column(table, replace(column, generated=None))
+    return table.with_column(replace(column, generated=None))

@@ -16,6 +16,8 @@ from txndb.sql.catalog.descriptors import (
     is_rowid,
     table_fields,
 )
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.not_nulls import not_null_column, with_stored_not_nulls
 from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
@@ -24,15 +26,19 @@ from txndb.sql.ddl.create import (
     choose_name,
     constraint_name,
     key_index,
+    numbered_apart,
     refuse_constraint_name,
     refuse_forms,
+    second_primary_key,
 )
-from txndb.sql.ddl.definitions import define_check, row_binder, unlocated
+from txndb.sql.ddl.definitions import define_check, unlocated, value_binder
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.exclusions import add_exclusion
+from txndb.sql.ddl.exclusions import add_exclusion, add_temporal_key
 from txndb.sql.ddl.foreign_keys import DEFERRALS, add_foreign_key, test_rows
 from txndb.sql.ddl.index_columns import row_codegen
 from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.not_nulls import check_fit_for_primary_key, rename_not_null, with_not_null_changed
+from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
@@ -41,7 +47,11 @@ from txndb.sql.parse import ast
 
 
 async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstraint) -> TableDesc:
+    if isinstance(action.constraint, ast.PrimaryKey):
+        check_fit_for_primary_key(table, action.constraint.columns)
     match action.constraint:
+        case ast.PrimaryKey(has_period=True) | ast.Unique(has_period=True) as node:
+            return await add_temporal_key(c, table, node)
         case ast.PrimaryKey() as node:
             refuse_forms(c, node)
             return await _add_primary_key(c, table, node)
@@ -70,7 +80,14 @@ def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple
                 position=node.pos,
             )
         positions.append(column.position)
+    refuse_virtual(map(table.column_at, positions), "keys")
     return tuple(positions)
+
+
+def _included(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
+    columns = [column_of(table, name) for name in node.include]
+    refuse_virtual(columns, "keys")
+    return tuple(column.position for column in columns)
 
 
 def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
@@ -134,12 +151,8 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
 
     The secondary indexes are rebuilt too, because their entries contain the primary key.
     """
-    if table.has_primary_key:
-        raise sql_error(
-            SqlState.INVALID_TABLE_DEFINITION,
-            f'multiple primary keys for table "{table.name}" are not allowed',
-            position=node.pos,
-        )
+    if table.declared_primary_key is not None:
+        raise second_primary_key(table.name, node.pos)
     indexes = table.indexes
     if node.using_index is not None:
         given = _given_index(c, table, node)
@@ -149,7 +162,7 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     else:
         positions = _key_positions(table, node)
         name = _key_name(c, table, node.name, [table.name], "pkey")
-    primary = key_index(c, 0, name, positions, node)
+    primary = replace(key_index(c, 0, name, positions, node), include=_included(table, node))
     if node.using_index is not None:
         primary = replace(primary, recorded=given.recorded, buckets=given.buckets)
     columns = tuple(
@@ -167,8 +180,10 @@ async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Tabl
     if node.using_index is not None:
         return table.with_index(_given_index(c, table, node))
     positions = _key_positions(table, node)
-    name = _key_name(c, table, node.name, [table.name, *node.columns], "key")
-    index = key_index(c, await c.new_ids(1), name, positions, node)
+    name = _key_name(
+        c, table, node.name, [table.name, *numbered_apart([*node.columns, *node.include])], "key"
+    )
+    index = replace(key_index(c, await c.new_ids(1), name, positions, node), include=_included(table, node))
     await backfill_index(c, table, index)
     return replace(table, indexes=(*table.indexes, index))
 
@@ -180,8 +195,10 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
     name = node.name or check_name(table.name, check_columns(node.expr, names), table.constraint_names)
     with unlocated():
         check = CheckDesc(name, define_check(c.statement(), table, node.expr), no_inherit=node.no_inherit)
-    if node.valid:
-        await _test_check(c, table, check)
+    if not node.enforced:
+        check = replace(check, valid=False, enforced=False)
+    elif node.valid:
+        await test_check(c, table, check)
     else:
         c.needs("constraints that are NOT VALID", node.pos)
         check = replace(check, valid=False)
@@ -190,7 +207,7 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
 
 def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
     """Compile a function `(rows, p, ctx) -> rows` that returns the rows that violate a CHECK."""
-    condition = row_binder(c.statement(), table).bind_condition(
+    condition = value_binder(c.statement(), table).bind_condition(
         restore(c.catalog, check.expression, table), "CHECK"
     )
     gen = row_codegen(table)
@@ -208,7 +225,7 @@ def violated(table: TableDesc, check: CheckDesc) -> Exception:
     )
 
 
-async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> None:
+async def test_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> None:
     violating = violation_of(c, table, check)
 
     async def look(rows: list[Row]) -> None:
@@ -221,9 +238,9 @@ async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> None
 # --- VALIDATE, ALTER, RENAME
 
 
-def _unfit(table: TableDesc, name: str, kind: str) -> SqlError:
+def _unfit(c: DdlContext, table: TableDesc, name: str, kind: str) -> SqlError:
     """Return the error for a constraint that is of the wrong kind or does not exist."""
-    if name in table.constraint_names:
+    if name in table.constraint_names or not_null_column(c.catalog, table, name):
         return sql_error(
             SqlState.WRONG_OBJECT_TYPE,
             f'constraint "{name}" of relation "{table.name}" is not a {kind} constraint',
@@ -237,22 +254,38 @@ async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.Valid
     constraints: list[ForeignKeyDesc | CheckDesc] = [*table.foreign_keys, *table.checks]
     found = next((one for one in constraints if one.name == action.name), None)
     if found is None:
-        raise _unfit(table, action.name, "foreign key or check")
+        raise _unfit(c, table, action.name, "foreign key or check")
     if found.valid:
         return table
-    await (_test_check(c, table, found) if isinstance(found, CheckDesc) else test_rows(c, table, found))
+    if not found.enforced:
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "cannot validate NOT ENFORCED constraint")
+    await (test_check(c, table, found) if isinstance(found, CheckDesc) else test_rows(c, table, found))
     return table.with_constraint(action.name, valid=True)
 
 
 async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterConstraint) -> TableDesc:
-    """Run ALTER CONSTRAINT, which changes whether a foreign key is deferred."""
-    if not any(key.name == action.name for key in table.foreign_keys):
-        raise _unfit(table, action.name, "foreign key")
-    return table.with_constraint(action.name, deferral=DEFERRALS[action.deferral])
+    """Run ALTER CONSTRAINT, which changes whether a foreign key is deferred or enforced, or a NOT NULL inherited."""
+    column_name = not_null_column(c.catalog, table, action.name)
+    if column_name is not None and (action.deferral, action.enforced) == (None, None):
+        return with_not_null_changed(c, table, column_name, no_inherit=action.no_inherit)
+    key = next((key for key in table.foreign_keys if key.name == action.name), None)
+    if key is None or action.no_inherit is not None:
+        kind = "foreign key" if action.no_inherit is None or column_name else "not-null"
+        raise _unfit(c, table, action.name, kind)
+    if action.deferral is not None:
+        table = table.with_constraint(key.name, deferral=DEFERRALS[action.deferral])
+    if action.enforced in (None, key.enforced):
+        return table
+    c.check_no_pending_checks(table_of(c.catalog, key.table_id), "ALTER TABLE")
+    table = table.with_constraint(key.name, enforced=action.enforced, valid=action.enforced)
+    await test_rows(c, table, replace(key, enforced=bool(action.enforced)))
+    return table
 
 
 async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameConstraint) -> TableDesc:
     """Rename a constraint, and the index that implements it."""
+    if (column_name := not_null_column(c.catalog, table, action.old)) is not None:
+        return rename_not_null(c, table, column_name, action.new)
     if action.old not in table.constraint_names:
         raise sql_error(
             SqlState.UNDEFINED_OBJECT, f'constraint "{action.old}" for table "{table.name}" does not exist'
@@ -276,6 +309,8 @@ async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConst
     parts += [("check", check.name, check.name) for check in table.checks]
     for part, name, key in parts:
         if name == action.name:
+            if name.endswith("_not_null"):  # A NOT NULL constraint would otherwise take over the name.
+                c.apply([with_stored_not_nulls(c.catalog, table)])
             await drop_objects(c, [Address(table.id, part, key)], cascade=action.cascade)
             return c.current(table)
     c.missing(

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from itertools import count
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import next_value
@@ -20,6 +19,7 @@ from txndb.sql.catalog.descriptors import (
     CheckDesc,
     ColumnDesc,
     IndexDesc,
+    NotNullDesc,
     SequenceDesc,
     TableDesc,
     ViewDesc,
@@ -27,7 +27,9 @@ from txndb.sql.catalog.descriptors import (
     rowid_key,
     undefined_column,
 )
+from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.catalog.inheritance import visible_columns
+from txndb.sql.catalog.not_nulls import not_nulls_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.collations import named_collation, with_collation
@@ -43,11 +45,11 @@ from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
 from txndb.sql.ddl.sequences import LIMITS, with_options
 from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import DEFINITIONS, INT2, INT4, INT8, INTEGER_OIDS, USER_TYPES, SqlType
 
-NAME_BYTES_MAX = 63
 SERIAL = {"serial": INT4.oid, "bigserial": INT8.oid, "smallserial": INT2.oid}
 SERIAL |= {f"serial{one.length}": one.oid for one in (INT2, INT4, INT8)}
 _UNPLACED = 1 << 30
@@ -85,12 +87,17 @@ class _TableBuilder:
         self.sequences.append(sequence)
         return column
 
-    def set_not_null(self, name: str) -> None:
-        if not any(column.name == name for column in self.columns):
-            raise undefined_column(self.name, name)
-        self.columns = [
-            replace(column, not_null=True) if column.name == name else column for column in self.columns
-        ]
+    def add_not_null(self, node: ast.TableNotNull) -> None:
+        for at, column in enumerate(self.columns):
+            if column.name == node.column:
+                self.columns[at] = _with_not_null(column, node)
+                return
+        raise undefined_column(self.name, node.column)
+
+    def refuse_primary_key(self, position: int) -> None:
+        """Raise 42P16 if the table has a primary key already."""
+        if self.primary is not None or any(index.temporal_key == "PRIMARY KEY" for index in self.indexes):
+            raise second_primary_key(self.name, position)
 
     def refuse_column_name(self, name: str) -> None:
         if any(column.name == name for column in self.columns):
@@ -119,6 +126,11 @@ class _TableBuilder:
         )
 
 
+def second_primary_key(table_name: str, position: int) -> SqlError:
+    message = f'multiple primary keys for table "{table_name}" are not allowed'
+    return sql_error(SqlState.INVALID_TABLE_DEFINITION, message, position=position)
+
+
 def numbered_apart(names: list[str]) -> list[str]:
     """Return the names of an index's columns for use in the index's name, with a number added to each repeat."""
     distinct: list[str] = []
@@ -131,7 +143,9 @@ def numbered_apart(names: list[str]) -> list[str]:
 def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
     """Generate a relation name as PostgreSQL does: table_column_suffix, with a number if that is taken."""
     here = c.info.database_id
-    name = _numbered(parts, suffix, lambda name: name in taken or c.catalog.name_taken(here, schema_id, name))
+    name = generated_name(
+        parts, suffix, lambda name: name in taken or c.catalog.name_taken(here, schema_id, name)
+    )
     taken.add(name)
     return name
 
@@ -139,7 +153,7 @@ def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, ta
 def constraint_name(table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
     """Return the given or a generated name for a constraint without an index. Raise 42710 if it is taken."""
     if given is None:
-        return _numbered(parts, suffix, table.constraint_names.__contains__)
+        return generated_name(parts, suffix, table.constraint_names.__contains__)
     refuse_constraint_name(table, given)
     return given
 
@@ -150,24 +164,6 @@ def refuse_constraint_name(table: TableDesc, name: str) -> None:
         raise sql_error(
             SqlState.DUPLICATE_OBJECT, f'constraint "{name}" for relation "{table.name}" already exists'
         )
-
-
-def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
-    """Generate a name such as `orders_id_key` from a table name, column names and a suffix, as PostgreSQL does.
-
-    If the name is taken, a number is appended. If it is too long, the longer of its table part and its column part is
-    shortened until it fits.
-    """
-    for number in count():
-        tail = f"{suffix}{number or ''}"
-        heads = [parts[0].encode(), "_".join(parts[1:]).encode()]
-        while sum(len(head) + 1 for head in heads if head) + len(tail) > NAME_BYTES_MAX:
-            longer = int(len(heads[0]) <= len(heads[1]))
-            heads[longer] = heads[longer][:-1]
-        name = "_".join([*(head.decode(errors="ignore") for head in heads if head), tail])
-        if not is_taken(name):
-            break
-    return name
 
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
@@ -273,6 +269,17 @@ def _check_identity(
         )
 
 
+def _with_not_null(column: ColumnDesc, node: ast.NotNull | ast.TableNotNull) -> ColumnDesc:
+    """Return a new column with one more NOT NULL clause. All its clauses make up one constraint."""
+    known = column.not_null_constraint or NotNullDesc(no_inherit=node.no_inherit and not column.not_null)
+    if known.no_inherit != node.no_inherit:
+        message = f'conflicting NO INHERIT declarations for not-null constraints on column "{column.name}"'
+        raise sql_error(SqlState.SYNTAX_ERROR if column.local else SqlState.DATATYPE_MISMATCH, message)
+    constraint = replace(known, name=known.name or node.name or "")
+    is_default = column.local and constraint == NotNullDesc()
+    return replace(column, not_null=True, not_null_constraint=None if is_default else constraint)
+
+
 def make_column(
     c: DdlContext, table_name: str, definition: ast.ColumnDef, position: int
 ) -> tuple[ColumnDesc, bool]:
@@ -287,7 +294,7 @@ def make_column(
     if definition.name == ROWID:
         c.needs("a column called rowid", definition.pos)
     oid, typmod, serial, domain_id = type_of_column(c, definition.type)
-    not_null = serial
+    is_virtual = False
     of = f'column "{definition.name}" of table "{table_name}"'
     said: bool | None = None
     identity = ""
@@ -298,16 +305,17 @@ def make_column(
                 message = f"conflicting NULL/NOT NULL declarations for {of}"
                 raise sql_error(SqlState.SYNTAX_ERROR, message, position=0 if serial else constraint.pos)
             said = not constraint.negated
-            not_null = not_null or said
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:
                 c.needs("generated columns", constraint.pos)
-                if constraint.is_virtual:
+                # Earlier releases stored such a column, and programs rely on that, for example to index it.
+                is_virtual = constraint.is_virtual and c.info.postgres.major >= 18
+                if constraint.is_virtual and not is_virtual:
                     c.warn(warning("definitions", "virtual", "VIRTUAL"))
                 generated = Draft(constraint.expr)
                 continue
             _check_identity(definition, of, constraint, oid, serial=serial, repeated=bool(identity))
-            serial = not_null = True
+            serial = True
             identity = "a" if constraint.always else "d"
     if generated is not None:
         _check_generated(definition, of, serial=serial, identity=bool(identity))
@@ -316,12 +324,16 @@ def make_column(
         definition.name,
         oid,
         typmod,
-        not_null,
+        serial,
         identity=identity,
         generated=generated,
+        is_computed_on_read=is_virtual,
         domain_id=domain_id,
         fields=stored_fields(c.catalog, oid),
     )
+    for constraint in definition.constraints:
+        if isinstance(constraint, ast.NotNull) and not constraint.negated:
+            made = _with_not_null(made, constraint)
     made = with_collation(c, made, named_collation(c, definition.collation, oid))
     for name, value in (("STORAGE", definition.storage), ("COMPRESSION", definition.compression)):
         if value is not None:
@@ -414,6 +426,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
 
 def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) -> None:
     """Copy the columns of a LIKE source, with the properties that INCLUDING selects."""
+    not_nulls = not_nulls_of(table.c.catalog, source)
     for found in visible_columns(source).values():
         table.refuse_column_name(found.name)
         column = ColumnDesc(
@@ -421,14 +434,18 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) 
             found.name,
             found.type_oid,
             found.typmod,
-            found.not_null,
+            found.refuses_nulls,
             domain_id=found.domain_id,
             fields=stored_fields(table.c.catalog, found.type_oid),
             recorded=copied(found.recorded, "attcollation", *(f"att{one.lower()}" for one in like.including)),
             collation=found.collation,
         )
+        if not_null := not_nulls.get(found.name):
+            comment = not_null.comment if "COMMENTS" in like.including else ""
+            column = replace(column, not_null_constraint=replace(not_null, local=True, comment=comment))
         if found.generated is not None and "GENERATED" in like.including:
-            column = replace(column, generated=draft_of(table.c.catalog, found.generated, source))
+            generated = draft_of(table.c.catalog, found.generated, source)
+            column = replace(column, generated=generated, is_computed_on_read=found.is_computed_on_read)
         elif found.identity and "IDENTITY" in like.including:
             column = table.with_sequence(replace(column, identity=found.identity))
         elif found.default is not None and not found.identity and "DEFAULTS" in like.including:
@@ -447,7 +464,7 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
     if "INDEXES" not in like.including:
         return
     for index in source.named_indexes:
-        primary = index is source.primary
+        primary = index is source.declared_primary_key
         names = [source.column_at(position).name for position in (*index.columns, *index.include)]
         suffix = "pkey" if primary else "key" if index.constraint else "idx"
         parts = [table.name] if primary else [table.name, *numbered_apart(names)]
@@ -463,13 +480,12 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             where=table.copy_position(source, index.where) if index.where >= 0 else -1,
             include=tuple(table.position(source.column_at(p).name) for p in index.include),
         )
-        if not primary:
-            table.indexes.append(made)
-        elif table.primary is not None:
-            message = f'multiple primary keys for table "{table.name}" are not allowed'
-            raise sql_error(SqlState.INVALID_TABLE_DEFINITION, message, position=like.pos)
-        else:
+        if primary:
+            table.refuse_primary_key(like.pos)
+        if index is source.primary:
             table.primary = made
+        else:
+            table.indexes.append(made)
 
 
 def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[str]) -> None:
@@ -482,7 +498,7 @@ def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[st
         case ast.ForeignKey():
             table.foreign_keys.append(node)
         case ast.TableNotNull():
-            table.set_not_null(node.column)
+            table.add_not_null(node)
         case _:
             raise FeatureNotSupportedError("this constraint is not supported", position=node.pos)
 
@@ -522,24 +538,23 @@ def _key(table: _TableBuilder, node: ast.PrimaryKey | ast.Unique) -> None:
     positions = tuple(table.position(column, at) for column in node.columns)
     if len(set(positions)) != len(positions):
         raise sql_error(SqlState.DUPLICATE_COLUMN, "a column appears twice in a key constraint", position=at)
-    if primary and table.primary is not None:
-        raise sql_error(
-            SqlState.INVALID_TABLE_DEFINITION,
-            f'multiple primary keys for table "{table.name}" are not allowed',
-            position=at,
-        )
+    if primary:
+        table.refuse_primary_key(at)
+    include = tuple(table.position(column, at) for column in node.include)
+    refuse_virtual((table.columns[position] for position in (*positions, *include)), "keys")
     if name is None:
-        parts = [table.name] if primary else [table.name, *node.columns]
+        parts = [table.name] if primary else [table.name, *numbered_apart([*node.columns, *node.include])]
         name = choose_name(table.c, table.schema_id, parts, "pkey" if primary else "key", table.taken)
     else:
         if name in table.taken:
             raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists')
         table.c.check_name_free(table.schema_id, name)
         table.taken.add(name)
-    index = key_index(table.c, next(table.ids), name, positions, node)
+    index = replace(key_index(table.c, next(table.ids), name, positions, node), include=include)
     if primary:
         table.primary = index
-        table.columns = [replace(c, not_null=True) if c.position in positions else c for c in table.columns]
+        for column in node.columns:
+            table.add_not_null(ast.TableNotNull(None, column))
     else:
         table.indexes.append(index)
 
@@ -554,7 +569,9 @@ def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
         raise sql_error(
             SqlState.DUPLICATE_OBJECT, f'constraint "{name}" for relation "{table.name}" already exists'
         )
-    table.checks.append(CheckDesc(name, Draft(node.expr), no_inherit=node.no_inherit))
+    table.checks.append(
+        CheckDesc(name, Draft(node.expr), node.enforced, no_inherit=node.no_inherit, enforced=node.enforced)
+    )
 
 
 def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
@@ -568,7 +585,7 @@ def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
 
 def check_name(table: str, columns: list[str], taken: set[str]) -> str:
     """Generate table_column_check or table_check, with a number if that name is taken."""
-    return _numbered([table, *columns], "check", taken.__contains__)
+    return generated_name([table, *columns], "check", taken.__contains__)
 
 
 def _finish(table: _TableBuilder) -> TableDesc:

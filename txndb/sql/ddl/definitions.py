@@ -24,6 +24,7 @@ from txndb.sql.binder.modify.dml import assign, bind_default
 from txndb.sql.binder.query.from_clause import check_unreferenced_ctes, make_scan
 from txndb.sql.binder.query.policies import policy_binder
 from txndb.sql.binder.query.queries import QueryBinder
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.domains import base_type, bind_check
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
@@ -42,13 +43,14 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.virtual_columns import check_virtual_column, refuse_virtual
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.routine_bodies import bind_when, plan_sql_body
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, walk
+from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, columns_of, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
@@ -234,6 +236,8 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
             )
         if is_mutable(part):
             raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "generation expression is not immutable")
+    if column.is_computed_on_read:
+        check_virtual_column(column, value)
     return bound
 
 
@@ -256,6 +260,8 @@ def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, cla
             SqlState.INVALID_OBJECT_DEFINITION,
             f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE",
         )
+    if clause != "partition key expressions":
+        refuse_virtual(map(table.column_at, columns_of(bound)), "indexes")
     return bound
 
 
@@ -269,3 +275,10 @@ def row_binder(st: BindContext, table: TableDesc, clause: str = "check constrain
     scope = Scope.of_table(table.name, table, cols)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return ExprBinder(st, scope, _no_subquery, clause=clause)
+
+
+def value_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:
+    """Return a `row_binder` for expressions that will be evaluated, in which virtual columns have their values."""
+    binder = row_binder(st, table, clause)
+    expand_virtual_columns(st, table, binder.scope.columns)
+    return binder

@@ -89,7 +89,7 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
     for edge in (edge for one in (found, *c.catalog.dependents(found.id)) for edge in edges_of(one)):
         target = edge.target
         if target.object_id == found.id and target.part == "key" and isinstance(found, TableDesc):
-            index = found.primary if target.key is None else found.referenced_index(target.key)
+            index = found.primary if target.key is None else found.referenced_index(*target.key)
             target = Address(found.id, "index", index and index.id)
         if target == address or (not address.part and target.object_id == found.id):
             yield edge

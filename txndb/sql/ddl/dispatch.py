@@ -39,6 +39,7 @@ from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.newer_properties import check_newer_properties
+from txndb.sql.ddl.not_nulls import check_not_nulls
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
@@ -112,10 +113,6 @@ def _owner_of(kind: ObjectKind, field: str = "name") -> Callable[[DdlContext, An
     return lambda c, node: must_own(c, kind, getattr(node, field))
 
 
-def _may_reindex(c: DdlContext, node: ast.Reindex) -> None:
-    must_own(c, node.kind if node.is_for_many_tables else ObjectKind.TABLE, node.name)
-
-
 STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateTable, create_table_with_exclusions, "CREATE TABLE"),
     DdlStatement(CreateAggregate, create_aggregate),
@@ -123,7 +120,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ChangeStatistics, change_statistics),
     DdlStatement(CreateCollation, collations.create_collation),
     DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of(ObjectKind.COLLATION)),
-    DdlStatement(ast.Reindex, indexes.reindex, check=_may_reindex),
+    DdlStatement(ast.Reindex, indexes.reindex, check=privileges.must_reindex),
     DdlStatement(
         ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of(ObjectKind.TABLE, "table")
     ),
@@ -208,6 +205,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_colocated_tables(c, before)
     check_reference_tables(c, before)
     collations.record_collation_versions(c, before)
+    check_not_nulls(c, before)
     check_newer_properties(c, before)
     store_changes(c, before)
 

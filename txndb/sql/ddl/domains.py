@@ -9,9 +9,19 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import assign
 from txndb.sql.binder.scalar.domains import find_domain
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, TypeDesc, column_type, recorded
+from txndb.sql.catalog.descriptors import (
+    CheckDesc,
+    ColumnDesc,
+    NotNullDesc,
+    TableDesc,
+    TypeDesc,
+    column_type,
+    recorded,
+)
+from txndb.sql.catalog.not_nulls import domain_not_null
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.collations import named_collation, with_collation
 from txndb.sql.ddl.context import DdlContext
@@ -51,8 +61,15 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
 def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) -> TypeDesc:
     """Return the domain with a constraint or default added."""
     match constraint:
-        case ast.NotNull():
-            return replace(domain, not_null=not constraint.negated)
+        case ast.NotNull(no_inherit=True) | ast.Check(enforced=False):
+            message = "constraints of domains cannot be marked NO INHERIT or NOT ENFORCED"
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=constraint.pos)
+        case ast.NotNull(negated=True):
+            return replace(domain, not_null=False, not_null_constraint=None)
+        case ast.NotNull() if domain.not_null:
+            return domain
+        case ast.NotNull(name=name):
+            return replace(domain, not_null=True, not_null_constraint=NotNullDesc(name) if name else None)
         case ast.DefaultValue():
             column = ColumnDesc(0, domain.name, domain.base_oid, domain.typmod)
             return replace(domain, default=define_default(c.statement(), column, constraint.expr))
@@ -93,13 +110,25 @@ async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
 
 def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDesc:
     checks = {check.name: check for check in domain.checks}
+    not_null = domain_not_null(domain)
     match action:
+        case ast.DropConstraint(name=name) if (
+            not_null and name == not_null.name and (not action.if_exists or c.info.postgres.major >= 18)
+        ):
+            return replace(domain, not_null=False, not_null_constraint=None)
+        case CommentConstraint(name=name) if not_null and name == not_null.name:
+            return replace(domain, not_null_constraint=replace(not_null, comment=action.text))
+        case ast.RenameConstraint(old=name) if not_null and name == not_null.name:
+            c.needs("names of NOT NULL constraints", version=Since.POSTGRES_18_OBJECTS)
+            if action.new in checks:
+                raise _exists(domain, action.new)
+            return replace(domain, not_null_constraint=replace(not_null, name=action.new))
         case ast.SetDefault(expr=ast.Expr() as expr):
             return _constrained(c, domain, ast.DefaultValue(None, expr))
         case ast.SetDefault():
             return replace(domain, default=None)
         case ast.SetNotNull():
-            return replace(domain, not_null=action.not_null)
+            return _constrained(c, domain, ast.NotNull(action.name, not action.not_null, action.no_inherit))
         case ast.AddConstraint():
             return _constrained(c, domain, action.constraint)
         case ast.DropConstraint(name=name) if name in checks:

@@ -225,7 +225,12 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
 
 async def _restart_identity(c: DdlContext, table: TableDesc) -> None:
     for sequence in map(
-        c.catalog.by_id, (column.sequence_id for column in table.columns if column.sequence_id)
+        c.catalog.by_id,
+        (
+            column.sequence_id
+            for column in table.columns
+            if column.sequence_id and not column.has_parent_identity
+        ),
     ):
         if isinstance(sequence, SequenceDesc):
             c.acl_checker.must_own(sequence)

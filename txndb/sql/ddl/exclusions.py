@@ -1,4 +1,4 @@
-"""EXCLUDE constraints in CREATE TABLE and ALTER TABLE."""
+"""EXCLUDE constraints, and the keys WITHOUT OVERLAPS that they implement, in CREATE TABLE and ALTER TABLE."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.create import choose_name, constraint_name, create_table
-from txndb.sql.ddl.foreign_keys import DEFERRALS
+from txndb.sql.ddl.create import choose_name, constraint_name, create_table, second_primary_key
+from txndb.sql.ddl.foreign_keys import DEFERRALS, add_foreign_key
 from txndb.sql.ddl.index_columns import computing_virtual
 from txndb.sql.ddl.indexes import create_index
+from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.not_nulls import set_not_null
 from txndb.sql.ddl.options import with_storage
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
@@ -24,25 +26,78 @@ from txndb.sql.parse.column_names import output_name
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
-    """Run CREATE TABLE without its EXCLUDE constraints, then add them to the new table."""
+    """Run CREATE TABLE without its EXCLUDE constraints and temporal keys, then add them to the new table.
+
+    Its temporal foreign keys come last, because they may refer to one of those keys.
+    """
     before = c.catalog
-    others = tuple(one for one in node.constraints if not isinstance(one, ast.Exclude))
+    later = [
+        one for one in node.constraints if isinstance(one, ast.Exclude) or getattr(one, "has_period", False)
+    ]
+    others = tuple(one for one in node.constraints if not any(one is other for other in later))
     tag = await create_table(c, replace(node, constraints=others))
-    for one in node.constraints:
-        if isinstance(one, ast.Exclude):
-            for old, made in c.catalog.changes_since(before):
-                if isinstance(made, TableDesc) and old is None:
-                    c.apply([await add_exclusion(c, made, one)])
+    for one in sorted(later, key=lambda constraint: isinstance(constraint, ast.ForeignKey)):
+        for old, made in c.catalog.changes_since(before):
+            if isinstance(made, TableDesc) and old is None:
+                c.apply([await _add_later(c, made, one)])
     return tag
 
 
-async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> TableDesc:
+async def _add_later(c: DdlContext, table: TableDesc, node: ast.Constraint) -> TableDesc:
+    if isinstance(node, ast.ForeignKey):
+        name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
+        return await add_foreign_key(c, table, node, name, await c.new_ids(1), empty=True)
+    if isinstance(node, ast.Exclude):
+        return await add_exclusion(c, table, node)
+    assert isinstance(node, ast.PrimaryKey | ast.Unique)
+    return await add_temporal_key(c, table, node)
+
+
+async def add_temporal_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> TableDesc:
+    """Return the table with a key WITHOUT OVERLAPS, which is EXCLUDE (a WITH =, …, period WITH &&)."""
+    columns = [column_of(table, name) for name in node.columns]
+    if column_type(columns[-1]).category != "R":
+        message = f'column "{columns[-1].name}" in WITHOUT OVERLAPS is not a range or multirange type'
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=node.pos)
+    if len(columns) < 2:
+        raise sql_error(SqlState.SYNTAX_ERROR, "constraint using WITHOUT OVERLAPS needs at least two columns")
+    if isinstance(node, ast.PrimaryKey):
+        if table.declared_primary_key is not None:
+            raise second_primary_key(table.name, node.pos)
+        for name in node.columns:
+            table = await set_not_null(c, table, ast.SetNotNull(name, not_null=True, origin="IMPLIED"))
+        c.apply([table])
+        kind, parts, suffix = "PRIMARY KEY", [table.name], "pkey"
+    elif node.nulls_distinct:
+        kind, parts, suffix = "UNIQUE", [table.name, *node.columns, *node.include], "key"
+    else:
+        raise FeatureNotSupportedError(
+            "WITHOUT OVERLAPS with NULLS NOT DISTINCT is not supported", position=node.pos
+        )
+    index = ast.CreateIndex(
+        ast.Name(()),
+        tuple(ast.IndexElement(ast.ColumnRef((name,))) for name in node.columns),
+        method="gist",
+        include=node.include,
+        storage=node.storage,
+    )
+    name = node.name or choose_name(c, table.schema_id, parts, suffix, table.constraint_names)
+    operators = (*["="] * (len(columns) - 1), "&&")
+    return await add_exclusion(
+        c, table, ast.Exclude(name, index, operators, node.deferral, pos=node.pos), kind
+    )
+
+
+async def add_exclusion(
+    c: DdlContext, table: TableDesc, node: ast.Exclude, temporal_key: str = ""
+) -> TableDesc:
     """Return the table with the exclusion constraint added, after validating its rows."""
     c.needs("exclusion constraints", node.pos)
     method = node.index.method
-    if table.strategy or method not in ("btree", "hash", "gist"):
-        where = "on partitioned tables" if table.strategy else f"USING {method}"
-        raise FeatureNotSupportedError(f"exclusion constraints {where} are not supported", position=node.pos)
+    if method not in ("btree", "hash", "gist"):
+        raise FeatureNotSupportedError(
+            f"exclusion constraints USING {method} are not supported", position=node.pos
+        )
     if method != "gist" and set(node.operators) != {"="}:
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} supports only the = operator"
@@ -59,6 +114,7 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
         method=method,
         operators=node.operators,
         deferral=DEFERRALS[node.deferral],
+        temporal_key=temporal_key,
     )
     table = table.with_index(with_storage(c, index, node.index.storage))
     await test_exclusions(c, table, [index])

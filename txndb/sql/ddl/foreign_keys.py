@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc,
 from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, table_of
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.constraints.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec
@@ -42,17 +43,12 @@ async def add_foreign_key(
     The referenced table does not change, so foreign keys to it can be created side by side (rule D10)."""
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
-    if table.strategy and not node.valid:
-        raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE,
-            f'cannot add NOT VALID foreign key on partitioned table "{table.name}"',
-        )
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
     if not c.acl_checker.has_columns(parent, REFERENCES, [column.position for column in referenced]):
         raise denied(parent)
     _check_columns(parent, node, name, columns, referenced)
-    index = parent.referenced_index([column.position for column in referenced])
+    index = parent.referenced_index([column.position for column in referenced], node.has_period)
     if index is not None and parent.referenced_columns(index) != index.columns:
         c.needs("foreign keys to indexes with a COLLATE clause", node.pos, Since.COLLATED_REFERENCES)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
@@ -71,7 +67,9 @@ async def add_foreign_key(
         "f" if node.match == "FULL" else "s",
         deleted,
         DEFERRALS[node.deferral],
-        node.valid,
+        node.valid and node.enforced,
+        enforced=node.enforced,
+        has_period=node.has_period,
     )
     made = replace(table, foreign_keys=(*table.foreign_keys, desc))
     for partition in hierarchy_of(c.catalog, parent)[1:] if parent.strategy else ():
@@ -89,6 +87,8 @@ async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> No
 
     This is a sort-merge join: the distinct keys of the rows are collected, and then looked up in key order.
     """
+    if not desc.enforced:
+        return
     parent = table if desc.table_id == table.id else table_of(c.catalog, desc.table_id)
     reference = Reference(c.catalog, table, parent, desc)
 
@@ -102,7 +102,7 @@ async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> No
     async def report_first_violation(rows: list[Row]) -> None:
         await check_children((reference,), [], rows, c.x, catalog=c.catalog)
 
-    await each_row(c, TableCodec(table), collect_keys)
+    await each_row(c, TableCodec(table), report_first_violation if desc.has_period else collect_keys)
     for keys in referenced_keys.sorted_pages():
         if None in await c.txn.get(keys, Lock.SHARED):
             await each_row(c, TableCodec(table), report_first_violation)
@@ -149,11 +149,19 @@ def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
     """Return the referenced columns: the listed ones, or else the primary key."""
     if node.referenced:
         return [_column(parent, name) for name in node.referenced]
-    if not parent.has_primary_key:
+    if (primary := parent.declared_primary_key) is None:
         raise sql_error(
             SqlState.UNDEFINED_OBJECT, f'there is no primary key for referenced table "{parent.name}"'
         )
-    return [parent.column_at(position) for position in parent.primary.columns]
+    if bool(primary.temporal_key) != node.has_period:
+        raise sql_error(
+            SqlState.INVALID_FOREIGN_KEY,
+            "a foreign key must use PERIOD if and only if its key uses WITHOUT OVERLAPS",
+        )
+    if primary.deferral:
+        message = f'cannot use a deferrable primary key for referenced table "{parent.name}"'
+        raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+    return [parent.column_at(position) for position in primary.columns]
 
 
 def _check_columns(
@@ -169,9 +177,10 @@ def _check_columns(
         raise sql_error(
             SqlState.INVALID_FOREIGN_KEY, "foreign key referenced-columns list must not contain duplicates"
         )
-    if node.referenced and parent.referenced_index(positions) is None:
+    index = parent.referenced_index(positions, node.has_period)
+    if node.referenced and (index is None or index.deferral):
         _refuse_other_equality(parent, positions, node.pos)
-        deferrable = any(index.deferral and set(index.columns) == set(positions) for index in parent.indexes)
+        deferrable = any(other.deferral and set(other.columns) == set(positions) for other in parent.indexes)
         if deferrable:
             message = f'cannot use a deferrable unique constraint for referenced table "{parent.name}"'
             raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
@@ -184,6 +193,9 @@ def _check_columns(
             SqlState.INVALID_FOREIGN_KEY,
             "number of referencing and referenced columns for foreign key disagree",
         )
+    refuse_virtual(columns, "foreign keys")
+    if node.has_period and {ACTIONS[node.on_update], ACTIONS[node.on_delete]} != {"a"}:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "a foreign key with PERIOD supports only NO ACTION")
     changes_value = ACTIONS[node.on_update] in "cnd" or ACTIONS[node.on_delete] in "nd"
     for ours, theirs in zip(columns, referenced, strict=True):
         _must_compare(name, ours, theirs, node.pos)
@@ -211,7 +223,7 @@ def _refuse_other_equality(parent: TableDesc, positions: Collection[int], text_p
 def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
     """Raise 42804 if the foreign key's columns can no longer be compared, or 0A000 if its index no longer fits."""
     parent = table_of(c.catalog, key.table_id)
-    if parent.referenced_index(key.referenced) is None:
+    if parent.referenced_index(key.referenced, key.has_period) is None:
         _refuse_other_equality(parent, key.referenced, 0)
     for ours, theirs in zip(key.columns, key.referenced, strict=True):
         _must_compare(key.name, table.column_at(ours), parent.column_at(theirs), 0)

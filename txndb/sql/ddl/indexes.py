@@ -22,7 +22,8 @@ from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
-from txndb.sql.ddl.privileges import must_own
+from txndb.sql.ddl.privileges import must_reindex
+from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -221,9 +222,9 @@ def tables_to_reindex(c: DdlContext, node: ast.Reindex) -> list[int]:
     if node.kind == ObjectKind.SCHEMA:
         schema_id = c.find_schema(node.name.name).id
         tables = [table for table in tables if table.schema_id == schema_id]
-    elif node.name.name != c.info.database:
+    elif node.name.name not in ("", c.info.database):
         raise FeatureNotSupportedError("can only reindex the currently open database")
-    must_own(c, node.kind, node.name)
+    must_reindex(c, node)
     temporary = c.catalog.schema(c.info.temporary, c.info.database_id)
     return [
         table.id
@@ -316,6 +317,7 @@ def _column(table: TableDesc, name: str) -> ColumnDesc:
     column = table.column(name)
     if column is None or column.hidden:
         raise sql_error(SqlState.UNDEFINED_COLUMN, f'column "{name}" does not exist')
+    refuse_virtual([column], "indexes")
     return column
 
 

@@ -4,20 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from txndb.releases.versions import Since
 from txndb.sql.catalog.definitions import nodes_of
 from txndb.sql.catalog.dependencies import definitions_in
-from txndb.sql.catalog.descriptors import Descriptor
+from txndb.sql.catalog.descriptors import Descriptor, TableDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 
 
 def check_newer_properties(c: DdlContext, before: Catalog) -> None:
     """Raise 0A000 if an object that changed since `before` has a property for which the cluster version is too old."""
-    if c.kv.version_in_use < Since.POSTGRES_18_OBJECTS:
-        for _, changed in c.catalog.changes_since(before):
-            for what in () if changed is None else _newer_properties(changed):
-                c.needs(what, version=Since.POSTGRES_18_OBJECTS)
+    if c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
+        return
+    for _, changed in c.catalog.changes_since(before):
+        for what in () if changed is None else _newer_properties(changed):
+            c.needs(what, version=Since.POSTGRES_18_OBJECTS)
+        if (
+            isinstance(changed, TableDesc | TypeDesc)
+            and (unnamed := _without_not_null_names(changed)) != changed
+        ):
+            c.apply([unnamed])
+
+
+def _without_not_null_names(stored: TableDesc | TypeDesc) -> TableDesc | TypeDesc:
+    """Drop the names of NOT NULL constraints, which earlier releases accept and do not store."""
+    if isinstance(stored, TypeDesc):
+        return replace(stored, not_null_constraint=None)
+    return replace(
+        stored, columns=tuple(replace(column, not_null_constraint=None) for column in stored.columns)
+    )
 
 
 def _newer_properties(stored: Descriptor) -> Iterator[str]:
@@ -26,3 +43,31 @@ def _newer_properties(stored: Descriptor) -> Iterator[str]:
             one.kind == "name" and one.fields[2:] for one in nodes_of(definition.tree)
         ):
             yield "definitions that read the system catalog of PostgreSQL 18"
+    if isinstance(stored, TypeDesc) and stored.not_null_constraint and stored.not_null_constraint.comment:
+        yield "comments on NOT NULL constraints"
+    if isinstance(stored, TableDesc):
+        yield from _of_table(stored)
+
+
+def _of_table(table: TableDesc) -> Iterator[str]:
+    for column in table.columns:
+        if column.is_computed_on_read:
+            yield "virtual generated columns"
+        if column.has_parent_identity:
+            yield "identity columns of partitions"
+        if (not_null := column.not_null_constraint) and (
+            not_null.no_inherit or not_null.comment or not column.not_null
+        ):
+            yield "NOT NULL constraints with NO INHERIT, NOT VALID or a comment"
+    if not (
+        all(check.enforced for check in table.checks) and all(key.enforced for key in table.foreign_keys)
+    ):
+        yield "constraints that are NOT ENFORCED"
+    if table.strategy and not all(key.valid for key in table.foreign_keys):
+        yield "NOT VALID foreign keys of partitioned tables"
+    if any(index.temporal_key for index in table.indexes):
+        yield "keys WITHOUT OVERLAPS"
+    if table.strategy and any(index.operators for index in table.indexes):
+        yield "exclusion constraints of partitioned tables"
+    if table.primary.include:
+        yield "primary keys with INCLUDE"

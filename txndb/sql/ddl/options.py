@@ -15,6 +15,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import (
+    HEAP,
     INDEX_METHODS,
     PATTERN_CLASSES,
     ColumnDesc,
@@ -99,8 +100,6 @@ def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
     An index's place follows from its columns, whatever that clause says (rule N8).
     """
     named_group(c, storage.tablespace)
-    if storage.method and isinstance(desc, TableDesc) and desc.strategy:
-        raise FeatureNotSupportedError("a partitioned table cannot have a table access method")
     if storage.method in (*INDEX_METHODS, "spgist"):
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -108,6 +107,8 @@ def with_storage(c: DdlContext, desc: T, storage: ast.Storage) -> T:
         )
     if storage.method not in (None, "heap"):
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'access method "{storage.method}" does not exist')
+    if storage.method and getattr(desc, "strategy", ""):  # Other tables show their method anyway.
+        desc = record(c, desc, relam=HEAP)
     return with_parameters(c, desc, ast.SetOptions(None, storage.options)) if storage.options else desc
 
 
@@ -153,6 +154,8 @@ def with_key_options(
 
 def with_column_storage(c: DdlContext, column: ColumnDesc, name: str, value: str) -> ColumnDesc:
     """Record a column's STORAGE or COMPRESSION."""
+    if (name, value) == ("STORAGE", "default"):
+        return record(c, column, attstorage=None)
     letter = _STORAGE_LETTERS[name].get(value)
     if letter is None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {name.lower()} "{value}"')

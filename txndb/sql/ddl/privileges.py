@@ -77,6 +77,13 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
         must_own_named(c.catalog, c.info, name)
 
 
+def must_reindex(c: DdlContext, node: ast.Reindex) -> None:
+    if node.kind == ObjectKind.DATABASE:
+        must_own(c, node.kind, ast.Name((node.name.name or c.info.database,)))
+    else:
+        must_own(c, node.kind if node.is_for_many_tables else ObjectKind.TABLE, node.name)
+
+
 def owns_schema(c: DdlContext, schema_id: int) -> bool:
     """Whether the user owns the schema, and so may drop any object in it."""
     schema = c.catalog.by_id(schema_id)

@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.not_nulls import domain_not_null, not_null_column
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.tablespaces import find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
@@ -24,6 +25,7 @@ from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
 from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.not_nulls import with_not_null_changed
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
 from txndb.sql.ddl.roles import find_role
@@ -133,7 +135,7 @@ def _rename_type(c: DdlContext, node: ast.Rename) -> None:
     if c.catalog.type(c.info.database_id, name, schema_id) is not None:
         where = f' in schema "{node.new}"' if node.schema else ""
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists{where}')
-    c.apply([replace(found, name=name, schema_id=schema_id)])
+    c.apply([replace(found, name=name, schema_id=schema_id, not_null_constraint=domain_not_null(found))])
 
 
 def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
@@ -241,6 +243,8 @@ def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descript
             return table.with_index(replace(index, comment=text))
     if node.name.name in table.constraint_names:
         return table.with_constraint(node.name.name, comment=text)
+    if (column_name := not_null_column(c.catalog, table, node.name.name)) is not None:
+        return with_not_null_changed(c, table, column_name, comment=text)
     raise sql_error(
         SqlState.UNDEFINED_OBJECT, f'constraint "{node.name.name}" for table "{table.name}" does not exist'
     )

@@ -11,13 +11,15 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
+from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_over, row_binder
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
-from txndb.sql.plan.expr import Col
+from txndb.sql.plan.expr import Col, columns_of
 
 COLUMNS_MAX: Final = 8
 TARGET_MAX: Final = 10_000
@@ -38,8 +40,8 @@ def _schema(c: DdlContext, table: TableDesc) -> str:
 async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     c.needs("statistics objects", node.pos)
     table = find_table(c.catalog, c.info, replace(node.table, pos=0))
-    name = node.name.name
-    if node.name.schema not in (None, _schema(c, table)):
+    name = _default_name(c, table, node) if node.name is None else node.name.name
+    if node.name is not None and node.name.schema not in (None, _schema(c, table)):
         raise FeatureNotSupportedError(
             "statistics in a different schema from their table are not supported", position=node.pos
         )
@@ -54,6 +56,13 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     return "CREATE STATISTICS"
 
 
+def _default_name(c: DdlContext, table: TableDesc, node: CreateStatistics) -> str:
+    parts = [expr.parts[-1] if isinstance(expr, ast.ColumnRef) else "expr" for expr in node.exprs]
+    return generated_name(
+        [table.name, *parts], "stat", lambda name: bool(_find(c, [_schema(c, table)], name))
+    )
+
+
 def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definition:
     """Check the ON list of CREATE STATISTICS, and return it in the form that the catalog stores.
 
@@ -65,6 +74,9 @@ def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definiti
         )
     binder = row_binder(c.statement(), table, "statistics expressions")
     bound = {expr: binder.bind(expr) for expr in node.exprs}
+    refuse_virtual(
+        (table.column_at(at) for value in bound.values() for at in columns_of(value)), "statistics"
+    )
     if unknown := set(node.kinds) - set(_KINDS):
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized statistics kind "{min(unknown)}"')
     if len(bound) < len(node.exprs):

@@ -13,6 +13,7 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.calls import result_type
 from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.collations import find_collation, under_collation
@@ -236,6 +237,8 @@ def bind_when(bind_context: BindContext, table: TableDesc | ViewDesc, condition:
         columns = [Col(type_, at, name) for at, (name, type_) in enumerate(fields, first)]
         scope.add_table(side, [column.name for column in columns], columns)
         name_stored_columns(scope.listed(side), table, side, 0)
+        if isinstance(table, TableDesc):
+            expand_virtual_columns(bind_context, table, scope.listed(side))
     return ExprBinder(bind_context, scope, no_rows, clause="trigger WHEN conditions").bind_condition(
         condition, "WHEN"
     )

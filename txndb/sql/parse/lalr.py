@@ -80,6 +80,7 @@ _OBJECT_KINDS: Final = (
 )
 _NAMES_BEFORE: Final = {
     "ADMIN": ("FROM", "COMMA"),
+    "PERIOD": ("COMMA", "RPAR"),
     "ROLE": ("DOT",),
     "SESSION": ("DOT",),
     **dict.fromkeys(("JOBS", "SCHEDULES"), ("DOT",)),

@@ -566,6 +566,8 @@ class ConflictClause(msgspec.Struct, frozen=True):
     """
 
 
+NOT_NULL_CHECK: Final = "\1\0"
+"""Precedes the name of a virtual column, as the name of the check that stands for its NOT NULL constraint."""
 PARTITION_CHECK: Final = ""
 """The name that marks a partition's bound condition among the `checks` of a DML plan."""
 

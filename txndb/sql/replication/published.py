@@ -25,7 +25,7 @@ from txndb.sql.catalog.publications import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
-from txndb.sql.ddl.definitions import row_binder
+from txndb.sql.ddl.definitions import value_binder
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.replication.plugin import TRUNCATE
 from txndb.sql.types.context import EvalContext
@@ -118,7 +118,7 @@ def row_filter(
     owner = table_of(catalog, publishing.relation.id)
     context = BindContext(catalog, replace(info, role_id=ROOT_ROLE_ID), virtual, [], env)
     stored = stored_columns(catalog, table, owner)
-    binder = row_binder(context, _with_stored_types(owner, stored), "publication WHERE expressions")
+    binder = value_binder(context, _with_stored_types(owner, stored), "publication WHERE expressions")
     layout = {position: column.position for position, column in stored.items()}
     conditions = []
     for definition in filters:

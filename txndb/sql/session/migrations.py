@@ -43,7 +43,9 @@ def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_k
     references, for example by adding a partition.
     """
     before = committed.descriptors.get(table.id)
-    if not isinstance(before, TableDesc) or all(key.id != foreign_key.id for key in before.foreign_keys):
+    if not isinstance(before, TableDesc) or not any(
+        key.id == foreign_key.id and key.enforced for key in before.foreign_keys
+    ):
         return True
     altered = altered_tables(committed, own)
     own = own.tracking(None)

@@ -25,7 +25,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.dependencies import Location, locate
-from txndb.sql.system.objects import check_oid
+from txndb.sql.system.objects import check_oid, not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.types.core import INT4, NAME, OID, TEXT
 
@@ -50,6 +50,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
         if isinstance(found, TableDesc | TypeDesc):
             for at, check in enumerate(found.checks):
                 yield ("pg_constraint", check_oid(found, at), 0), check.comment
+            for oid, constraint, _ in not_null_constraints(catalog, found):
+                yield ("pg_constraint", oid, 0), constraint.comment
         for kind in PARTS.values():
             for part in getattr(found, kind.field, ()) if kind.field not in ("columns", "checks") else ():
                 is_constraint = isinstance(part, IndexDesc) and part.constraint

@@ -29,7 +29,7 @@ from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, numbered_casts, operator_oid
 from txndb.sql.system.extensions import extension_oid
-from txndb.sql.system.objects import check_oid, default_oid, has_default
+from txndb.sql.system.objects import check_oid, default_oid, has_default, not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.system.view_origins import rule_action
 from txndb.sql.types.core import DEFINITIONS, ROW_TYPES, type_extension
@@ -85,7 +85,7 @@ def _located(catalog: Catalog, address: Address) -> Location:
         case "key" if address.key is None:
             return "pg_constraint", found.primary.id, 0
         case "key":
-            return "pg_class", (found.referenced_index(address.key) or found.primary).id, 0
+            return "pg_class", (found.referenced_index(*address.key) or found.primary).id, 0
         case "rule":
             return "pg_rewrite", found.id, 0
     return PARTS[address.part].system_catalog, address.key, 0
@@ -137,6 +137,11 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
         own = _located(catalog, Address(found.id))
         yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
         yield from _implicit_dependencies(found, own)
+        if isinstance(found, TableDesc | TypeDesc) and view.postgres.major >= 18:
+            for oid, _, column in not_null_constraints(catalog, found):
+                yield _row(
+                    ("pg_constraint", oid, 0), (*own[:2], 0 if column is None else column.position + 1), "a"
+                )
         for source, target, automatic in dict.fromkeys(edges_of(found)):
             if source.part == "default" and not has_default(_column(found, source.key)):
                 continue

@@ -49,6 +49,8 @@ from txndb.sql.system.objects import (
     held_text,
     index_column,
     index_definition,
+    not_null_constraints,
+    not_null_definition,
 )
 from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.publications import filter_text
@@ -214,6 +216,7 @@ def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
         for table in context.catalog.tables(context.info.database_id):
             oids = [index.id for index in table.named_indexes if index is table.primary or index.constraint]
             oids += [check_oid(table, at) for at in range(len(table.checks))]
+            oids += [oid for oid, _, _ in not_null_constraints(context.catalog, table)]
             oids += [key.id for key in table.foreign_keys]
             oids += [trigger.id for trigger in table.triggers if trigger.constraint]
             found.update((oid, table) for oid in oids)
@@ -228,6 +231,10 @@ def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str 
     for known, domain, check in domain_checks(context.catalog, context.info.database_id):
         if known == oid:
             return check_definition(context, domain, check, pretty)
+    for domain in context.catalog.types(context.info.database_id):
+        for known, constraint, column in not_null_constraints(context.catalog, domain):
+            if known == oid:
+                return not_null_definition(constraint, column)
     return None
 
 
@@ -239,7 +246,7 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
         require_column(context, oid, column_name)
         return None
     sequence = context.catalog.by_id(column.sequence_id)
-    if not isinstance(sequence, SequenceDesc):
+    if not isinstance(sequence, SequenceDesc) or column.has_parent_identity:
         return None
     schema, name = relations_by_oid(context)[sequence.id]
     return f"{quote_ident(schema)}.{quote_ident(name)}"

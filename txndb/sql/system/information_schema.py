@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.printing import view_sql
+from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
     ColumnDesc,
@@ -28,6 +28,8 @@ from txndb.sql.system.objects import (
     check_definition,
     collation_of,
     default_text,
+    key_kind,
+    not_null_constraints,
     qualified_name,
     schema_name,
     schemas,
@@ -236,7 +238,7 @@ def is_nullable(view: View, column: ColumnDesc) -> str:
     """Return "NO" if the column, or the domain that is its type, is NOT NULL."""
     domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
     by_domain = isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid and domain.not_null
-    return yes(not (column.not_null or by_domain))
+    return yes(not (by_domain or (column.refuses_nulls if view.postgres.major >= 18 else column.not_null)))
 
 
 def _stored_column(view: View, owner: TableDesc | ViewDesc, column: ColumnDesc) -> Row:
@@ -274,23 +276,26 @@ def _constraint_row(view: View, table: TableDesc, name: str, on: TableDesc) -> R
     return qualified_name(view, "constraint", table, name) | qualified_name(view, "table", on)
 
 
-def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
+def _constraints(view: View, table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
     """List a table's constraints as (name, type, attnums). As in the SQL standard, NOT NULL counts as a constraint."""
     for index in table.named_indexes:
-        primary = index is table.primary
-        if primary or (index.constraint and not index.operators):
-            yield index.name, "PRIMARY KEY" if primary else "UNIQUE", [at + 1 for at in index.columns]
+        if (index is table.primary or index.constraint) and (kind := key_kind(table, index)) != "EXCLUDE":
+            yield index.name, kind, [at + 1 for at in index.columns]
     for check in table.checks:
         yield check.name, "CHECK", [at + 1 for at in check.expression.own_columns]
     for key in table.foreign_keys:
         yield key.name, "FOREIGN KEY", [position + 1 for position in key.columns]
-    for column in table.columns:
-        if column.not_null and not column.hidden:
-            yield _not_null_name(table, column.position + 1), "CHECK", [column.position + 1]
+    for name, column in _not_nulls(view, table):
+        yield name, "CHECK", [] if column is None else [column.position + 1]
 
 
-def _not_null_name(table: TableDesc | TypeDesc, number: int) -> str:
-    return f"{table.schema_id}_{table.id}_{number}_not_null"
+def _not_nulls(view: View, owner: TableDesc | TypeDesc) -> Iterator[tuple[str, ColumnDesc | None]]:
+    """List the name and the column of each NOT NULL constraint. Before PostgreSQL 18, the names consist of numbers."""
+    for _, constraint, column in not_null_constraints(view.catalog, owner):
+        if view.postgres.major >= 18:
+            yield constraint.name, column
+        elif column is not None and column.not_null:
+            yield f"{owner.schema_id}_{owner.id}_{column.position + 1}_not_null", column
 
 
 def info_table_constraints(view: View) -> Iterator[Row]:
@@ -298,14 +303,16 @@ def info_table_constraints(view: View) -> Iterator[Row]:
         deferrals = {index.name: index.deferral for index in table.indexes}
         deferrals.update({key.name: key.deferral for key in table.foreign_keys})
         alike = [index.name for index in table.indexes if not index.nulls_distinct]
-        for name, kind, _ in _constraints(table):
+        unenforced = [key.name for key in table.foreign_keys if not key.enforced]
+        unenforced += [check.name for check in table.checks if not check.enforced]
+        for name, kind, _ in _constraints(view, table):
             deferral = deferrals.get(name, "")
             yield {
                 **_constraint_row(view, table, name, table),
                 "constraint_type": kind,
                 "is_deferrable": yes(deferral),
                 "initially_deferred": "YES" if deferral == "d" else "NO",
-                "enforced": "YES",
+                "enforced": yes(name not in unenforced),
                 "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
             }
 
@@ -314,7 +321,7 @@ def info_referential_constraints(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for key in table.foreign_keys:
             parent = table_of(view.catalog, key.table_id)
-            index = parent.referenced_index(key.referenced)
+            index = parent.referenced_index(key.referenced, key.has_period)
             yield {
                 **qualified_name(view, "constraint", table, key.name),
                 **(
@@ -333,7 +340,7 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
     for key in table.foreign_keys:
         parent = view.catalog.by_id(key.table_id)
         if key.name == name and isinstance(parent, TableDesc):
-            index = parent.referenced_index(key.referenced)
+            index = parent.referenced_index(key.referenced, key.has_period)
             columns = () if index is None else parent.referenced_columns(index)
             return [columns.index(p) + 1 if columns else None for p in key.referenced]
     return []
@@ -345,23 +352,20 @@ def info_check_constraints(view: View) -> Iterator[Row]:
     owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
     for table in owners:
         for check in table.checks:
-            yield {
-                **qualified_name(view, "constraint", table, check.name),
-                "check_clause": check_definition(view.context, table, check, False).removeprefix("CHECK "),
-            }
-        for column in table.columns:
-            if column.not_null and not column.hidden:
-                name = _not_null_name(table, column.position + 1)
-                yield {
-                    **qualified_name(view, "constraint", table, name),
-                    "check_clause": f"{column.name} IS NOT NULL",
-                }
+            if view.postgres.major >= 18:
+                clause = definition_sql(view.context, check.expression, table)
+            else:
+                clause = check_definition(view.context, table, check, False).removeprefix("CHECK ")
+            yield {**qualified_name(view, "constraint", table, check.name), "check_clause": clause}
+        for name, column in _not_nulls(view, table):
+            clause = f"{'VALUE' if column is None else column.name} IS NOT NULL"
+            yield {**qualified_name(view, "constraint", table, name), "check_clause": clause}
 
 
 def info_key_column_usage(view: View) -> Iterator[Row]:
     """List columns of PRIMARY KEY, UNIQUE and FOREIGN KEY constraints."""
     for table in view.catalog.tables(view.info.database_id):
-        for name, kind, numbers in _constraints(table):
+        for name, kind, numbers in _constraints(view, table):
             if kind != "CHECK":
                 places = _places_in_key(view, table, name) if kind == "FOREIGN KEY" else [None] * len(numbers)
                 for at, number in enumerate(numbers, 1):
@@ -376,8 +380,10 @@ def info_key_column_usage(view: View) -> Iterator[Row]:
 def info_constraint_column_usage(view: View) -> Iterator[Row]:
     """List the columns that each key or CHECK constraint uses. For a foreign key, these are the referenced columns."""
     for table in view.catalog.tables(view.info.database_id):
-        for name, kind, numbers in _constraints(table):
-            if kind == "FOREIGN KEY" or (kind == "CHECK" and name.endswith("_not_null")):
+        for name, kind, numbers in _constraints(view, table):
+            if kind == "FOREIGN KEY" or (
+                kind == "CHECK" and name.endswith("_not_null") and view.postgres.major < 18
+            ):
                 continue
             for number in numbers:
                 column = table.column_at(number - 1).name
@@ -394,7 +400,7 @@ def info_constraint_column_usage(view: View) -> Iterator[Row]:
 def info_constraint_table_usage(view: View) -> Iterator[Row]:
     """List the table of each primary key and unique constraint, and the referenced table of each foreign key."""
     for table in view.catalog.tables(view.info.database_id):
-        for name, kind, _ in _constraints(table):
+        for name, kind, _ in _constraints(view, table):
             if kind not in ("CHECK", "FOREIGN KEY"):
                 yield _constraint_row(view, table, name, table)
         for key in table.foreign_keys:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import ArgumentDesc, ColumnDesc, TypeDesc, recorded
+from txndb.sql.catalog.not_nulls import domain_not_null
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.system.collations import all_collations
 from txndb.sql.system.information_schema import collation_columns, info_columns, is_nullable, size_columns
@@ -57,10 +58,9 @@ def domains(view: View) -> Iterator[Row]:
 
 def domain_constraints(view: View) -> Iterator[Row]:
     for domain in _types(view):
-        for check in domain.checks:
-            names = qualified_name(view, "domain", domain) | qualified_name(
-                view, "constraint", domain, check.name
-            )
+        not_null = domain_not_null(domain) if view.postgres.major >= 18 else None
+        for name in [check.name for check in domain.checks] + ([not_null.name] if not_null else []):
+            names = qualified_name(view, "domain", domain) | qualified_name(view, "constraint", domain, name)
             yield names | {"is_deferrable": "NO", "initially_deferred": "NO"}
 
 

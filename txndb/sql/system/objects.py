@@ -22,6 +22,7 @@ from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import (
     ALWAYS_NULL,
     FIRST_USER_ID,
+    HEAP,
     INDEX_METHODS,
     PATTERN_CLASSES,
     PG_CATALOG_OID,
@@ -32,6 +33,7 @@ from txndb.sql.catalog.descriptors import (
     ForeignKeyDesc,
     FunctionDesc,
     IndexDesc,
+    NotNullDesc,
     SchemaDesc,
     SchemaObject,
     SequenceDesc,
@@ -49,6 +51,7 @@ from txndb.sql.catalog.inheritance import (
     visible_columns,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
+from txndb.sql.catalog.not_nulls import domain_not_null, not_nulls_of, parents_with_not_null
 from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
@@ -70,7 +73,6 @@ BOUND_OF: Final = "bound of "
 
 pg_get_expr turns the placeholder into the partition's FOR VALUES clause.
 """
-HEAP: Final = 2
 DEFAULT_TABLESPACE: Final = 1663
 UTF8: Final = 6
 SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}
@@ -85,6 +87,7 @@ ACTION_NAMES: Final = {
     "d": "SET DEFAULT",
 }
 _DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFERRED"}
+_KEY_TYPES: Final = {"PRIMARY KEY": "p", "UNIQUE": "u", "EXCLUDE": "x"}
 _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
@@ -92,6 +95,30 @@ _PLACE_MASK: Final = (1 << 30) - 1
 def check_oid(table: TableDesc | TypeDesc, place: int) -> int:
     """Return the oid of a table's or a domain's CHECK constraint. `place` is its index in `table.checks`."""
     return _MADE_OIDS | ((table.id * _PLACES + place) & _PLACE_MASK)
+
+
+def not_null_oid(owner: TableDesc | TypeDesc, place: int) -> int:
+    """Return the oid of the NOT NULL constraint with this index among those of a table or a domain."""
+    return check_oid(owner, _PLACES - 1 - place)
+
+
+def not_null_constraints(
+    catalog: Catalog, owner: TableDesc | TypeDesc
+) -> Iterator[tuple[int, NotNullDesc, ColumnDesc | None]]:
+    """Yield the oid of each NOT NULL constraint of a table or a domain, the constraint, and the table's column."""
+    if isinstance(owner, TableDesc):
+        columns = visible_columns(owner)
+        for place, (name, constraint) in enumerate(not_nulls_of(catalog, owner).items()):
+            yield not_null_oid(owner, place), constraint, columns[name]
+    elif (of_domain := domain_not_null(owner)) is not None:
+        yield not_null_oid(owner, 0), of_domain, None
+
+
+def not_null_definition(constraint: NotNullDesc, column: ColumnDesc | None) -> str:
+    if column is None:
+        return "NOT NULL"
+    attributes = " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not column.not_null)
+    return f"NOT NULL {quote_ident(column.name)}{attributes}"
 
 
 def default_oid(table_id: int, position: int) -> int:
@@ -311,11 +338,11 @@ def _stored_attributes(view: View) -> Iterator[Row]:
         for column in visible_columns(table).values():
             yield {
                 **_column(view, table.id, column),
-                "attnotnull": column.not_null,
+                "attnotnull": column.refuses_nulls if view.postgres.major >= 18 else column.not_null,
                 "attislocal": column.local,
                 "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
                 "attidentity": column.identity,
-                "attgenerated": "" if column.generated is None else "s",
+                "attgenerated": _generation(view, column),
                 "atthasmissing": column.missing is not None,
                 **(_OF_QUERY if table.query else {}),
                 **recorded(column),
@@ -336,6 +363,13 @@ def _stored_attributes(view: View) -> Iterator[Row]:
         ):
             row = _attribute(type_oid, sequence.id, name, number, type_oid, -1)
             yield {**row, "attnotnull": True}
+
+
+def _generation(view: View, column: ColumnDesc) -> str:
+    """Return pg_attribute.attgenerated. Clients of older versions would take "v" for a column with a default."""
+    if column.generated is None:
+        return ""
+    return "v" if column.is_computed_on_read and view.postgres.major >= 18 else "s"
 
 
 def has_default(column: ColumnDesc) -> bool:
@@ -385,6 +419,17 @@ def _default_class(index: IndexDesc, column: ColumnDesc) -> int:
     return of_method.oid if of_method else btree_class(column.type_oid)
 
 
+def _is_shown_as_unique(index: IndexDesc) -> bool:
+    return bool(index.unique or index.temporal_key or (index.deferral and not index.operators))
+
+
+def key_kind(table: TableDesc, index: IndexDesc) -> str:
+    """Return the kind of constraint that an index implements."""
+    if index is table.primary:
+        return "PRIMARY KEY"
+    return index.temporal_key or ("EXCLUDE" if index.operators else "UNIQUE")
+
+
 def pg_index(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for index in table.named_indexes:
@@ -394,10 +439,10 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indrelid": table.id,
                 "indnatts": len(index.columns) + len(index.include),
                 "indnkeyatts": len(index.columns),
-                "indisunique": index.unique or bool(index.deferral and not index.operators),
+                "indisunique": _is_shown_as_unique(index),
                 "indisexclusion": bool(index.operators),
                 "indnullsnotdistinct": not index.nulls_distinct,
-                "indisprimary": index is table.primary,
+                "indisprimary": index is table.declared_primary_key,
                 "indimmediate": not index.deferral,
                 "indisvalid": index.valid,
                 "indisready": True,
@@ -430,7 +475,7 @@ def index_definition(
     context: CatalogContext, table: TableDesc, index: IndexDesc, schema: str, pretty: bool = False
 ) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
-    unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
+    unique = "UNIQUE " if _is_shown_as_unique(index) else ""
     keys = ", ".join(
         index_column(context, table, index, at, pretty)
         + _key_options(context, table, index, at)
@@ -531,6 +576,8 @@ def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, Typ
 def pg_constraint(view: View) -> Iterator[Row]:
     """List the constraints of tables and domains."""
     yield from _table_constraints(view)
+    if view.postgres.major >= 18:
+        yield from _not_null_rows(view)
     for oid, domain, check in domain_checks(view.catalog, view.info.database_id):
         yield {
             **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
@@ -544,6 +591,34 @@ def pg_constraint(view: View) -> Iterator[Row]:
             "conislocal": True,
             "conbin": handle("CHECK", domain.id, domain.checks.index(check)),
         }
+
+
+def _not_null_rows(view: View) -> Iterator[Row]:
+    here = view.info.database_id
+    owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
+    for owner in owners:
+        for oid, constraint, column in not_null_constraints(view.catalog, owner):
+            row: dict[str, Datum] = {
+                **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
+                "oid": oid,
+                "conname": constraint.name,
+                "connamespace": owner.schema_id,
+                "contype": "n",
+                "conenforced": True,
+                "convalidated": column is None or column.not_null,
+                "conislocal": constraint.local,
+                "connoinherit": constraint.no_inherit,
+            }
+            if isinstance(owner, TypeDesc):
+                yield row | {"contypid": owner.oid}
+            elif column is not None:
+                parents = parents_with_not_null(view.catalog, owner, column.name)
+                yield row | {
+                    "conrelid": owner.id,
+                    "conkey": [column.position + 1],
+                    "coninhcount": len(parents),
+                    "conislocal": constraint.local or not parents,
+                }
 
 
 def _table_constraints(view: View) -> Iterator[Row]:
@@ -567,7 +642,8 @@ def _table_constraints(view: View) -> Iterator[Row]:
                     **shared,
                     "oid": index.id,
                     "conname": index.name,
-                    "contype": "p" if primary else "x" if index.operators else "u",
+                    "contype": _KEY_TYPES[key_kind(table, index)],
+                    "conperiod": bool(index.temporal_key),
                     "conindid": index.id,
                     **_copy_of(above.id if above and above.constraint else 0, table),
                     "connoinherit": not (above and above.constraint),
@@ -583,6 +659,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
                 "oid": check_oid(table, place),
                 "conname": check.name,
                 "contype": "c",
+                "conenforced": check.enforced,
                 "convalidated": check.valid,
                 "conkey": [at + 1 for at in check.expression.own_columns],
                 "conislocal": check.local,
@@ -619,7 +696,7 @@ def _operator_on(table: TableDesc, position: int, symbol: str) -> int:
 
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
     parent = table_of(view.catalog, key.table_id)
-    index = parent.referenced_index(key.referenced)
+    index = parent.referenced_index(key.referenced, key.has_period)
     equalities = [_operator_on(parent, position, "=") for position in key.referenced]
     return {
         "oid": key.id,
@@ -627,6 +704,8 @@ def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
         "contype": "f",
         "condeferrable": bool(key.deferral),
         "condeferred": key.deferral == "d",
+        "conenforced": key.enforced,
+        "conperiod": key.has_period,
         "convalidated": key.valid,
         "conindid": index.id if index is not None else 0,
         "confrelid": key.table_id,
@@ -645,14 +724,25 @@ def _names(table: TableDesc, positions: Iterable[int]) -> str:
 
 
 def _key_definition(context: CatalogContext, key: ForeignKeyDesc, table: TableDesc, name: str | None) -> str:
-    referenced = _names(table_of(context.catalog, key.table_id), key.referenced)
-    text = f"FOREIGN KEY ({_names(table, key.columns)}) REFERENCES {name}({referenced})"
+    def listed(of: TableDesc, positions: tuple[int, ...]) -> str:
+        if key.has_period:
+            return f"{_names(of, positions[:-1])}, PERIOD {_names(of, positions[-1:])}"
+        return _names(of, positions)
+
+    referenced = listed(table_of(context.catalog, key.table_id), key.referenced)
+    text = f"FOREIGN KEY ({listed(table, key.columns)}) REFERENCES {name}({referenced})"
     text += " MATCH FULL" if key.match == "f" else ""
     text += f" ON UPDATE {ACTION_NAMES[key.on_update]}" if key.on_update != "a" else ""
     text += f" ON DELETE {ACTION_NAMES[key.on_delete]}" if key.on_delete != "a" else ""
     if key.delete_columns:
         text += f" ({_names(table, key.delete_columns)})"
-    return text + _DEFERRAL[key.deferral] + ("" if key.valid else " NOT VALID")
+    return text + _DEFERRAL[key.deferral] + _validity(key)
+
+
+def _validity(constraint: CheckDesc | ForeignKeyDesc) -> str:
+    if not constraint.enforced:
+        return " NOT ENFORCED"
+    return "" if constraint.valid else " NOT VALID"
 
 
 def constraint_definition(
@@ -667,18 +757,23 @@ def constraint_definition(
             return _key_definition(context, key, table, name_of(key.table_id))
     for index in table.named_indexes:
         primary = index is table.primary
-        if index.id == oid and index.operators:
+        if index.id == oid and key_kind(table, index) == "EXCLUDE":
             return _exclusion_definition(context, table, index, pretty)
         if index.id == oid and (primary or index.constraint):
             keys = ", ".join(index_column(context, table, index, at) for at in range(len(index.columns)))
-            kind = "PRIMARY KEY" if primary else "UNIQUE" + " NULLS NOT DISTINCT" * (not index.nulls_distinct)
-            return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
+            keys += " WITHOUT OVERLAPS" * bool(index.temporal_key)
+            kind = key_kind(table, index) + " NULLS NOT DISTINCT" * (not index.nulls_distinct)
+            include = f" INCLUDE ({_names(table, index.include)})" if index.include else ""
+            return f"{kind} ({keys}){include}{_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
             return check_definition(context, table, check, pretty)
     for trigger in table.triggers:
         if trigger.id == oid:
             return "TRIGGER" + _DEFERRAL[trigger.deferral]
+    for known, constraint, column in not_null_constraints(context.catalog, table):
+        if known == oid:
+            return not_null_definition(constraint, column)
     return None
 
 
@@ -701,7 +796,7 @@ def check_definition(
 ) -> str:
     """Return a CHECK as pg_get_constraintdef spells it."""
     expression = definition_sql(context, check.expression, owner, pretty)
-    return f"CHECK ({expression}){' NO INHERIT' * check.no_inherit}{' NOT VALID' * (not check.valid)}"
+    return f"CHECK ({expression}){' NO INHERIT' * check.no_inherit}{_validity(check)}"
 
 
 def pg_sequence(view: View) -> Iterator[Row]:

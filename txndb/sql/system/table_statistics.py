@@ -67,7 +67,7 @@ def _attributes(view: View) -> Iterator[_Attribute]:
             found = view.info.statistics.analyzed_columns(table, inherited, _reader(view.info))
             yield_point(1 + 100 * len(found))
             for column in table.columns if found else ():
-                if column.position in found and not column.hidden:
+                if column.position in found and not (column.hidden or column.is_computed_on_read):
                     yield _Attribute(
                         table, table, column.position + 1, column, inherited, found[column.position]
                     )

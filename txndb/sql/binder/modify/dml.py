@@ -26,6 +26,7 @@ from txndb.sql.binder.query.from_clause import bind_from, make_scan, over_column
 from txndb.sql.binder.query.inheritance import is_append_rel, partition_condition
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.query.system_columns import with_upsert_xmax
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns, has_virtual_columns
 from txndb.sql.binder.scalar.coerce import coerce, type_display
 from txndb.sql.binder.scalar.collations import without_collate_clause
 from txndb.sql.binder.scalar.domains import constrained
@@ -38,6 +39,7 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
 from txndb.sql.catalog.definitions import Definition, Node, Reference
 from txndb.sql.catalog.descriptors import (
+    ALWAYS_NULL,
     ROWID,
     ColumnDesc,
     IndexDesc,
@@ -48,9 +50,9 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
+from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import ApplyKind, Join, JoinKind, Logical, Project, StatementKind, ValuesRows
-from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
+from txndb.sql.plan.physical import NOT_NULL_CHECK, PARTITION_CHECK, MergeAction
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
@@ -586,13 +588,20 @@ class DmlBinder:
         return tuple(zip([position for position, _ in values], made, strict=True))
 
     def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Expr], ...]:
-        """Bind the table's CHECK constraints and its partition constraint over `columns`."""
-        if not table.checks and table.bound is None:
+        """Bind the table's CHECKs, its partition constraint, and the NOT NULLs of virtual columns over `columns`."""
+        if not table.checks and table.bound is None and not has_virtual_columns(table):
             return ()
         exprs = over_columns(self.st, table, columns, "check constraints")
-        found = [
+        expand_virtual_columns(self.st, table, exprs.scope.columns)
+        found: list[tuple[str, Expr]] = [
+            (NOT_NULL_CHECK + c.name, IsTest(BOOL, exprs.bind(ast.ColumnRef((c.name,))), "NULL", True))
+            for c in table.columns
+            if c.is_computed_on_read and c.refuses_nulls
+        ]
+        found += [
             (c.name, exprs.bind_condition(restore(self.st.catalog, c.expression, table), "CHECK"))
             for c in table.checks
+            if c.enforced
         ]
         if table.bound is not None:
             found.append((PARTITION_CHECK, partition_condition(exprs, table)))
@@ -606,7 +615,12 @@ class DmlBinder:
         An UPDATE passes the positions that it sets as `assigned`, to get only the columns that need recomputing. While
         an index is being built, all are returned.
         """
-        found = [(column, column.generated) for column in table.columns if column.generated is not None]
+        # A virtual column is stored as NULL, even if a trigger has assigned to it.
+        found = [
+            (column, ALWAYS_NULL if column.is_computed_on_read else column.generated)
+            for column in table.columns
+            if column.generated is not None and (table.triggers or not column.is_computed_on_read)
+        ]
         if not found or is_append_rel(table):
             return ()
         exprs = over_columns(self.st, table, columns, "column generation expressions")

@@ -14,8 +14,8 @@ from txndb.sql.catalog.snapshot import Catalog
 
 
 def keyed_columns(table: TableDesc) -> frozenset[int]:
-    """Return the columns that a foreign key may reference, which are those of unique indexes."""
-    indexes = (index for index in table.named_indexes if index.unique)
+    """Return the columns that a foreign key may reference, which are those of unique indexes and temporal keys."""
+    indexes = (index for index in table.named_indexes if index.unique or index.temporal_key)
     return frozenset(position for index in indexes for position in table.referenced_columns(index))
 
 

@@ -20,10 +20,11 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_stored_columns
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.query.from_clause import make_scan, named_scan
-from txndb.sql.binder.query.inheritance import expand_inheritance, has_descendants
+from txndb.sql.binder.query.inheritance import expand_inheritance, has_descendants, key_of
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.query.system_columns import system_columns
 from txndb.sql.binder.query.views import bind_view, inside_definition, query_of_view
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns, has_virtual_columns
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.inline_subqueries import inlined
 from txndb.sql.binder.scalar.overloads import callable_functions
@@ -152,13 +153,11 @@ class DmlTarget:
     def _map_columns(self, depth: int) -> None:
         view = self.views[depth]
         cols = make_scan(self._st, self.table, "").columns
-        stored = {
-            col.id: column for col, column in zip(cols, self.table.columns, strict=True) if not column.hidden
-        }
-        shown = self.seen(cols, depth).columns
-        self.columns = {
-            name: stored.get(value.id) if isinstance(value, Col) else None for name, value in shown
-        }
+        values = (value for _, value in self.seen(cols, len(self.views)).columns)
+        stored = dict(
+            zip(values, (column for column in self.table.columns if not column.hidden), strict=True)
+        )
+        self.columns = {name: stored.get(value) for name, value in self.seen(cols, depth).columns}
         pairs = zip(view.columns, self.columns.values(), strict=True)
         self._stored_at.insert(0, [(own.position, column.position) for own, column in pairs if column])
         if self._event in ("INSERT", "UPDATE") and not any(self.columns.values()):
@@ -183,8 +182,10 @@ class DmlTarget:
 
         The resulting columns are those of the outermost of these views, or the table's own if there is no view.
         """
-        pairs = zip(self.table.columns, cols, strict=True)
-        columns: list[tuple[str, Expr]] = [(column.name, col) for column, col in pairs if not column.hidden]
+        named = Scope.of_table("", self.table, cols).columns
+        if has_virtual_columns(self.table):
+            expand_virtual_columns(self._st, self.table, named, key_of(self.table, cols)[0])
+        columns = [(column.name, column.col) for column in named]
         conditions = []
         for at in reversed(range(depth, len(self.views))):
             view = self.views[at]

@@ -27,6 +27,7 @@ from txndb.sql.binder.query.sampling import sampled
 from txndb.sql.binder.query.system_columns import system_columns, xmin_of
 from txndb.sql.binder.query.table_functions import bind_functions
 from txndb.sql.binder.query.views import bind_view
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Cte, ModifyingCte, Scope, ScopeColumn
@@ -209,6 +210,9 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
     st.required_privileges.of_scans[scan.columns[0].id] = required
     scope.scans[alias] = scan
     scope.marks[alias] = key_of(relation, scan.columns)[0]
+    expand_virtual_columns(
+        st, relation, scope.columns[len(scope.columns) - len(visible) :], scope.marks[alias]
+    )
     scope.columns += system_columns(st.catalog, relation, scan.columns, alias, required)
     return scan if relation.populated else _unpopulated(scan)
 
@@ -277,7 +281,9 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
     """Build a scan of a stored table with new column ids."""
-    cols = [st.new_col(column_type(c), c.name, not c.not_null) for c in table.columns]
+    cols = [
+        st.new_col(column_type(c), c.name, not c.not_null or c.is_computed_on_read) for c in table.columns
+    ]
     for column, col in zip(table.columns, cols, strict=True):
         if not column.hidden:
             st.origins[col.id] = (table.id, column.position + 1)

@@ -45,7 +45,10 @@ def expand_inheritance(table: TableDesc) -> TableDesc:
         ColumnDesc(at, TABLEOID, OID.oid, hidden=True, generated=ALWAYS_NULL),
         ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated=ALWAYS_NULL),
     )
-    columns = [replace(column, not_null=False) for column in visible_columns(table).values()]
+    columns = [
+        replace(column, not_null=False, not_null_constraint=None)
+        for column in visible_columns(table).values()
+    ]
     return replace(
         table,
         columns=(*columns, *place),

@@ -19,6 +19,7 @@ from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.privileges import RelationPrivileges
 from txndb.sql.binder.query.system_columns import system_columns
 from txndb.sql.binder.query.views import inside_definition
+from txndb.sql.binder.query.virtual_columns import expand_virtual_columns
 from txndb.sql.binder.scalar.expressions import BindsQueries, ExprBinder
 from txndb.sql.binder.scalar.inline_subqueries import all_inlined
 from txndb.sql.binder.scope import Scope
@@ -36,6 +37,7 @@ from txndb.sql.types.core import BOOL
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """Return a binder for policy expressions over the table's columns `cols`. Reading them needs no privilege."""
     scope = Scope.of_table(table.name, table, cols)
+    expand_virtual_columns(queries.st, table, scope.columns)
     scope.columns += system_columns(queries.st.catalog, table, cols, table.name)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return queries.exprs(scope, "policy expressions")

@@ -91,7 +91,9 @@ def row_null_test(row: Expr, negated: bool) -> Expr:
 
 def type_of_row(st: BindContext, columns: Sequence[ScopeColumn]) -> SqlType:
     """Return the row type of a FROM item: a table's type if it has exactly that table's columns, else a record."""
-    origins = [st.table_columns.get(c.col.id) if isinstance(c.col, Col) else None for c in columns]
+    # The value of a virtual column ends in its stored column (`query.virtual_columns`).
+    stored = [c.col.otherwise if isinstance(c.col, Case) and c.source else c.col for c in columns]
+    origins = [st.table_columns.get(col.id) if isinstance(col, Col) else None for col in stored]
     table = st.catalog.by_id(origins[0][0]) if origins and origins[0] else None
     if isinstance(table, TableDesc):
         own = [(c.name, (table.id, c.position + 1)) for c in table.columns if not c.hidden]

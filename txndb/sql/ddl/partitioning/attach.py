@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.inheritance import partition_condition
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, table_fields
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, TableDesc, table_fields
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
     children_of,
@@ -20,6 +20,7 @@ from txndb.sql.catalog.inheritance import (
     storage_tables_of,
     table_of,
 )
+from txndb.sql.catalog.not_nulls import parents_with_not_null, passes_on_not_null, with_stored_not_nulls
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.backfill import each_row
@@ -131,6 +132,7 @@ def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
             SqlState.UNDEFINED_TABLE,
             f'relation "{child.name}" is not a partition or child of "{parent.name}"',
         )
+    child = with_stored_not_nulls(c.catalog, child)
     c.apply([without_parent(c.catalog, child, parent.id), without_child(parent, child.id)])
 
 
@@ -145,10 +147,7 @@ def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableD
         child,
         bound=None,
         ancestor_is_referenced=False,
-        columns=tuple(
-            replace(one, local=one.local or not parents_with_column(catalog, child, one.name))
-            for one in child.columns
-        ),
+        columns=tuple(_column_without_parent(catalog, child, column) for column in child.columns),
         checks=tuple(
             replace(one, local=one.local or not parents_with_check(catalog, child, one.name))
             for one in child.checks
@@ -158,6 +157,14 @@ def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableD
         foreign_keys=tuple(replace(key, parent_id=0) for key in child.foreign_keys),
         triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id),
     )
+
+
+def _column_without_parent(catalog: Catalog, child: TableDesc, column: ColumnDesc) -> ColumnDesc:
+    if column.has_parent_identity:
+        column = replace(column, identity="", sequence_id=0)
+    if column.not_null_constraint and not parents_with_not_null(catalog, child, column.name):
+        column = replace(column, not_null_constraint=replace(column.not_null_constraint, local=True))
+    return replace(column, local=column.local or not parents_with_column(catalog, child, column.name))
 
 
 def without_child(parent: TableDesc, child_id: int) -> TableDesc:
@@ -176,6 +183,15 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE, f'"{child.name}" is already a partition, or takes part in inheritance'
         )
+    child = with_stored_not_nulls(c.catalog, child)
+    for column in child.columns:
+        if column.identity and c.info.postgres.major >= 17:
+            message = f'table "{child.name}" being attached contains an identity column "{column.name}"'
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+        if column.not_null_constraint and passes_on_not_null(table, column.name):
+            child = child.with_column(
+                replace(column, not_null_constraint=replace(column.not_null_constraint, local=False))
+            )
     await _link(c, table, child, action.bound)
     return c.current(table)
 
@@ -198,7 +214,7 @@ async def inherit(c: DdlContext, table: TableDesc, action: ast.Inherit) -> Table
     parent = _table(c, action.parent)
     if action.on:
         _must_be_plain(parent)
-        await _link(c, parent, table, None)
+        await _link(c, parent, with_stored_not_nulls(c.catalog, table), None)
     else:
         _unlink(c, parent, table)
     return c.current(table)

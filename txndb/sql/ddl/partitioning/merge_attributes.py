@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.printing import in_list_as_array
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc, column_type, copied
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, NotNullDesc, TableDesc, column_type, copied
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
+from txndb.sql.catalog.not_nulls import passes_on_not_null
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
 from txndb.sql.parse import ast
@@ -25,6 +26,7 @@ def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> Co
     default = None if column.identity else draft_of(c.catalog, column.default, parent)
     column = replace(column, default=default, generated=draft_of(c.catalog, column.generated, parent))
     column = replace(column, recorded=copied(column.recorded, "attcollation", "attstorage", "attcompression"))
+    column = replace(column, not_null=passes_on_not_null(parent, column.name), not_null_constraint=None)
     return replace(column, missing=None, sequence_id=0, identity="", comment="", local=False, acl=())
 
 
@@ -36,12 +38,18 @@ def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
         raise sql_error(SqlState.COLLATION_MISMATCH, f'column "{one.name}" has a collation conflict')
 
 
+def _generation(column: ColumnDesc) -> str:
+    if column.generated is None:
+        return ""
+    return "VIRTUAL" if column.is_computed_on_read else "STORED"
+
+
 def merged_columns(
     c: DdlContext, parents: Sequence[TableDesc], own: Sequence[ColumnDesc]
 ) -> list[ColumnDesc]:
     """Return the merged columns of a new table, with the inherited ones first."""
     made: dict[str, ColumnDesc] = {}
-    decided = {column.name for column in own if column.default is not None}
+    decided = {column.name for column in own if column.default or column.generated}
     for column in [
         inherited_column(c, parent, one) for parent in parents for one in visible_columns(parent).values()
     ]:
@@ -51,7 +59,7 @@ def merged_columns(
             continue
         c.note(f'merging multiple inherited definitions of column "{name}"')
         must_be_alike(known, column)
-        if (known.generated is None) != (column.generated is None):
+        if _generation(known) != _generation(column):
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH, f'inherited column "{name}" has a generation conflict'
             )
@@ -82,16 +90,26 @@ def _with_own(
     if not partition:
         c.note(f'{"moving and " * moves}merging column "{own.name}" with inherited definition')
         must_be_alike(handed, own)
-    if handed.generated is not None and (own.generated or own.default):
+    if handed.generated is not None and (own.default or _generation(own) not in ("", _generation(handed))):
         raise sql_error(
             SqlState.INVALID_COLUMN_DEFINITION,
-            f'column "{own.name}" is generated in the parent, and cannot have another value',
+            f'column "{own.name}" is generated in the parent, and cannot have a default or another kind of generation',
         )
+    if own.generated and not handed.generated and (partition or own.is_computed_on_read):
+        raise sql_error(
+            SqlState.INVALID_COLUMN_DEFINITION, f'column "{own.name}" is not generated in the parent'
+        )
+    not_null = own.not_null_constraint or (NotNullDesc() if own.not_null else None)
+    if not_null and not_null.no_inherit and handed.not_null:
+        message = f'the not-null constraint on column "{own.name}" is inherited, and cannot be NO INHERIT'
+        raise sql_error(SqlState.DATATYPE_MISMATCH, message)
     return replace(
         handed if partition else own,
         not_null=handed.not_null or own.not_null,
         default=None if own.generated else own.default or handed.default,
-        generated=handed.generated or own.generated,
+        generated=own.generated or handed.generated,
+        is_computed_on_read=handed.is_computed_on_read or own.is_computed_on_read,
+        not_null_constraint=not_null,
         recorded=handed.recorded,
     )
 
@@ -114,10 +132,10 @@ def must_merge(
     of = f'constraint "{own.name}" of relation "{table.name}"'
     if _condition(c, own, table) != _condition(c, handed, parent):
         raise sql_error(code, f"{of} differs from the inherited one")
-    if own.no_inherit or (handed.valid and not own.valid):
+    if own.no_inherit or handed.valid > own.valid or handed.enforced > own.enforced:
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
-            f"{of} is NO INHERIT or NOT VALID, and the inherited one is not",
+            f"{of} is NO INHERIT, NOT VALID or NOT ENFORCED, and the inherited one is not",
         )
 
 
@@ -130,7 +148,10 @@ def with_inherited_checks(c: DdlContext, table: TableDesc, parents: Sequence[Tab
     made = {check.name: check for check in table.checks}
     for parent, check in [(t, one) for t in parents for one in inheritable_checks(t).values()]:
         expression = define_check(c.statement(), table, draft_of(c.catalog, check.expression, parent).syntax)
-        own = made.setdefault(check.name, CheckDesc(check.name, expression, local=False))
+        own = made.get(check.name)
+        if own is None or not (own.local or own.enforced):
+            own = CheckDesc(check.name, expression, check.enforced, local=False, enforced=check.enforced)
+            made[check.name] = own
         must_merge(c, table, own, parent, check)
         if own.local:
             note_merged(c, own)
@@ -151,12 +172,16 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
         if own is None:
             raise sql_error(SqlState.DATATYPE_MISMATCH, f'child table is missing column "{name}"')
         must_be_alike(own, column)
-        if column.not_null and not own.not_null:
-            raise sql_error(
-                SqlState.DATATYPE_MISMATCH, f'column "{name}" in child table must be marked NOT NULL'
-            )
-        wanted = syntax_of(c.catalog, column.generated, parent)
-        if wanted is not None and syntax_of(c.catalog, own.generated, child) != wanted:
+        if passes_on_not_null(parent, name):
+            if not own.refuses_nulls:
+                raise sql_error(
+                    SqlState.DATATYPE_MISMATCH, f'column "{name}" in child table must be marked NOT NULL'
+                )
+            if column.not_null > own.not_null or not passes_on_not_null(child, name):
+                message = f'the not-null constraint on column "{name}" of the child table is NO INHERIT or NOT VALID'
+                raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message)
+        # A query on the parent would read NULL from a column that is virtual only in the child.
+        if (column.generated or own.is_computed_on_read) and _generation(own) != _generation(column):
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH,
                 f'column "{name}" in child table must be generated as in the parent',

@@ -1,4 +1,4 @@
-"""Applies ALTER TABLE on columns and CHECKs to child tables too, and rejects changes to a child's inherited ones."""
+"""Applies ALTER TABLE on columns, CHECKs and NOT NULLs to child tables too, and rejects changes to inherited ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
-    ancestors_of,
     hierarchy_of,
     inheritable_checks,
     parents_with_check,
@@ -18,12 +17,19 @@ from txndb.sql.catalog.inheritance import (
     table_of,
     visible_columns,
 )
+from txndb.sql.catalog.not_nulls import (
+    not_null_column,
+    not_nulls_of,
+    parents_with_not_null,
+    passes_on_not_null,
+    with_stored_not_nulls,
+)
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.columns import with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import SERIAL
 from txndb.sql.ddl.definitions import Draft, define_check, draft_of
 from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.not_nulls import check_fit_for_primary_key, with_not_null_changed
 from txndb.sql.ddl.partitioning.keys import key_columns
 from txndb.sql.ddl.partitioning.merge_attributes import (
     inherited_column,
@@ -98,10 +104,19 @@ class AlterRecursion:
                 for one in hierarchy_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
                     _refuse_key_column(one, name)
                 await self._apply_to_hierarchy(table, action)
-            case ast.SetNotNull():
+            case ast.SetNotNull(not_null=True):
                 await self._set_not_null(table, action)
+            case ast.SetNotNull():
+                await self._drop_not_null(table, action)
+            case ast.RenameConstraint(old=name) if column := not_null_column(self._c.catalog, table, name):
+                await self._rename_not_null(table, action, column)
+            case ast.AlterConstraint(name=name) if column := not_null_column(self._c.catalog, table, name):
+                await self._alter_not_null(table, action, column)
             case (
-                ast.SetDefault() | ast.SetColumnProperty(name="STATISTICS" | "STORAGE") | ast.AcceptDataLoss()
+                ast.SetDefault()
+                | ast.SetExpression()
+                | ast.SetColumnProperty(name="STATISTICS" | "STORAGE")
+                | ast.AcceptDataLoss()
             ):
                 await self._apply_to_hierarchy(table, action)
             case ast.RenameConstraint(old=name) if name in inheritable_checks(table):
@@ -122,18 +137,87 @@ class AlterRecursion:
             case _:
                 await self._do(table, action)
 
+    def _store_not_nulls(self, table: TableDesc) -> None:
+        """Store the NOT NULL constraints of a hierarchy, before a change of a parent could alter derived ones."""
+        tables = hierarchy_of(self._c.catalog, self._c.current(table))
+        stored = [with_stored_not_nulls(self._c.catalog, one) for one in tables]
+        if changed := [new for old, new in zip(tables, stored, strict=True) if new is not old]:
+            self._c.apply(changed)
+
     async def _set_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
+        column = column_of(table, action.column)
+        if (
+            self._only
+            and not action.no_inherit
+            and not all(column_of(child, column.name).not_null for child in self._children(table))
+        ):
+            is_strict = self._c.info.postgres.major >= 18
+            if table.strategy or (is_strict and action.origin != "SET") or not action.valid:
+                self._refuse_only(table)
+            action = replace(action, no_inherit=is_strict and not column.refuses_nulls)
+        self._store_not_nulls(table)
+        await self._do(table, action)
+        if not self._only:
+            await self._pass_on_not_null(table, column.name, valid=action.valid)
+
+    async def _pass_on_not_null(self, table: TableDesc, column_name: str, *, valid: bool) -> None:
+        table = self._c.current(table)
+        constraint = not_nulls_of(self._c.catalog, table)[column_name]
+        implied = ast.SetNotNull(
+            column_name, not_null=True, origin="IMPLIED", name=constraint.name, valid=valid
+        )
+        for one in () if constraint.no_inherit else hierarchy_of(self._c.catalog, table)[1:]:
+            await self._do(one, implied)
+
+    async def _drop_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
+        """Drop a NOT NULL constraint. In PostgreSQL 18, unlike 15, a child keeps one that it also has for itself."""
+        is_strict = self._c.info.postgres.major >= 18
         name = column_of(table, action.column).name
-        catalog = self._c.catalog
-        if not action.not_null and any(column_of(one, name).not_null for one in ancestors_of(catalog, table)):
+        if parents_with_not_null(self._c.catalog, table, name) and (is_strict or table.bound is not None):
             raise sql_error(
                 SqlState.INVALID_TABLE_DEFINITION, f'column "{name}" is marked NOT NULL in parent table'
             )
-        if table.strategy and not (
-            action.not_null and all(column_of(one, name).not_null for one in self._children(table))
+        self._store_not_nulls(table)
+        if not (is_strict or self._only) and (
+            passes_on_not_null(table, name) or not column_of(table, name).refuses_nulls
         ):
+            await self._apply_to_hierarchy(table, action)
+            return
+        await self._do(table, action)
+        for child in self._children(table) if passes_on_not_null(table, name) else ():
+            own = column_of(child, name).not_null_constraint
+            if own is not None and self._only:
+                self._c.apply([with_not_null_changed(self._c, child, name, local=True)])
+            elif (
+                own is not None and not own.local and not parents_with_not_null(self._c.catalog, child, name)
+            ):
+                await self._drop_not_null(child, action)
+
+    async def _rename_not_null(
+        self, table: TableDesc, action: ast.RenameConstraint, column_name: str
+    ) -> None:
+        if parents_with_not_null(self._c.catalog, table, column_name):
+            raise _inherited(table, action.old)
+        self._store_not_nulls(table)
+        renamed = [table]
+        if passes_on_not_null(table, column_name):
             self._refuse_only(table)
-        await self._apply_to_hierarchy(table, action)
+            renamed = hierarchy_of(self._c.catalog, table)
+        for one in renamed:
+            if not_null_column(self._c.catalog, self._c.current(one), action.old) == column_name:
+                await self._do(one, action)
+
+    async def _alter_not_null(self, table: TableDesc, action: ast.AlterConstraint, column_name: str) -> None:
+        """Run ALTER CONSTRAINT … [NO] INHERIT. With NO INHERIT, the children keep the constraint as their own."""
+        if action.no_inherit and parents_with_not_null(self._c.catalog, table, column_name):
+            message = f'cannot alter inherited constraint "{action.name}" on relation "{table.name}"'
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+        self._store_not_nulls(table)
+        await self._do(table, action)
+        await self._pass_on_not_null(table, column_name, valid=column_of(table, column_name).not_null)
+        for child in self._children(table) if action.no_inherit else ():
+            if column_of(child, column_name).refuses_nulls:
+                self._c.apply([with_not_null_changed(self._c, child, column_name, local=True)])
 
     async def _add_column(self, table: TableDesc, action: ast.AddColumn) -> None:
         if table.bound is not None:
@@ -153,6 +237,8 @@ class AlterRecursion:
             column,
             _definition(inherited_column(self._c, self._c.current(table), column), action.column),
         )
+        if column.not_null and self._c.info.postgres.major >= 18:  # A child may have had the column already.
+            await self._pass_on_not_null(table, column.name, valid=True)
         await self._add_checks_to_children(table)
 
     async def _add_column_to_children(
@@ -161,11 +247,14 @@ class AlterRecursion:
         for child in self._children(table):
             if own := visible_columns(child).get(column.name):
                 must_be_alike(own, column)
+                if own.is_computed_on_read != column.is_computed_on_read:
+                    message = f'column "{own.name}" of child "{child.name}" has a generation conflict'
+                    raise sql_error(SqlState.DATATYPE_MISMATCH, message)
                 self._c.note(f'merging definition of column "{own.name}" for child "{child.name}"')
                 continue
             await self._do(child, ast.AddColumn(definition))
             child = self._c.current(child)
-            self._c.apply([with_column(child, replace(column_of(child, column.name), local=False))])
+            self._c.apply([child.with_column(replace(column_of(child, column.name), local=False))])
             await self._add_column_to_children(child, column, definition)
 
     async def _add_constraint(self, table: TableDesc, action: ast.AddConstraint) -> None:
@@ -176,7 +265,7 @@ class AlterRecursion:
                 known.name, define_check(self._c.statement(), table, node.expr), no_inherit=node.no_inherit
             )
             must_merge(self._c, table, given, table, known)
-            must_merge(self._c, table, known, table, replace(known, valid=node.valid))
+            must_merge(self._c, table, known, table, replace(known, valid=node.valid and node.enforced))
             note_merged(self._c, known)
             self._c.apply([table.with_constraint(known.name, local=True)])
             return
@@ -187,8 +276,12 @@ class AlterRecursion:
             )
         if table.strategy and isinstance(node, ast.PrimaryKey | ast.Unique) and node.using_index:
             raise FeatureNotSupportedError("USING INDEX is not supported on partitioned tables")
-        for name in node.columns if isinstance(node, ast.PrimaryKey) else ():
-            await self._set_not_null(table, ast.SetNotNull(name, True))
+        if isinstance(node, ast.PrimaryKey):
+            check_fit_for_primary_key(table, node.columns)
+            for name in node.columns:
+                await self._set_not_null(
+                    self._c.current(table), ast.SetNotNull(name, not_null=True, origin="IMPLIED")
+                )
         await self._do(table, action)
         await self._add_checks_to_children(table)
 
@@ -201,7 +294,8 @@ class AlterRecursion:
                 own = next((one for one in child.checks if one.name == name), None)
                 if own is None:
                     draft = draft_of(self._c.catalog, check.expression, self._c.current(before))
-                    await self._do(child, ast.AddConstraint(ast.Check(name, draft.syntax, valid=check.valid)))
+                    copy = ast.Check(name, draft.syntax, valid=check.valid, enforced=check.enforced)
+                    await self._do(child, ast.AddConstraint(copy))
                 else:
                     must_merge(self._c, child, own, self._c.current(before), check)
                     note_merged(self._c, own)
@@ -220,7 +314,7 @@ class AlterRecursion:
         now = self._c.current(table)
         checks = [name for name in inheritable_checks(table) if name not in inheritable_checks(now)]
         columns = [name for name in visible_columns(table) if name not in visible_columns(now)]
-        if table.strategy and (checks or columns):
+        if table.strategy and columns:
             self._refuse_only(table)
         for name in checks:
             for child in self._children(table):
@@ -233,7 +327,7 @@ class AlterRecursion:
             for child in self._children(table):
                 column = visible_columns(child).get(name)
                 if column and self._only:
-                    self._c.apply([with_column(child, replace(column, local=True))])
+                    self._c.apply([child.with_column(replace(column, local=True))])
                 elif column and not column.local and not parents_with_column(self._c.catalog, child, name):
                     await self._drop(child, ast.DropColumn(name, cascade=action.cascade))
 
@@ -259,7 +353,7 @@ def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
     if isinstance(column.default, Draft):
         said.append(ast.DefaultValue(None, column.default.syntax))
     if isinstance(column.generated, Draft):
-        said.append(ast.Generated(None, True, column.generated.syntax))
+        said.append(ast.Generated(None, True, column.generated.syntax, is_virtual=column.is_computed_on_read))
     serial = written.type.name in SERIAL
     return ast.ColumnDef(
         column.name,

@@ -14,13 +14,14 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.restorer import restore
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
-from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of
+from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
+from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of, visible_columns
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name
 from txndb.sql.ddl.definitions import define_when
 from txndb.sql.ddl.foreign_keys import test_rows
+from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.recursion.indexes import clone_indexes, register_partitioned_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
@@ -48,6 +49,7 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
         for child in children_of(c.catalog, parent):
             await _clone_foreign_keys(c, parent, c.current(child))
             await _clone_triggers(c, parent, c.current(child))
+            _share_identities(c, old.get(parent.id), parent, c.current(child))
     for parent in _partitioned(c, before):
         referenced = bool(c.catalog.referencing(parent.id)) or parent.ancestor_is_referenced
         for child in children_of(c.catalog, parent):
@@ -102,6 +104,8 @@ def _check_clones_remain(parent: TableDesc, was: TableDesc, now: TableDesc) -> N
                 SqlState.INVALID_TABLE_DEFINITION if constraint else SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
                 message,
             )
+        if getattr(copy, "enforced", True) != getattr(one, "enforced", True):
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
         if copy.deferral != one.deferral or (isinstance(one, TriggerDesc) and copy.name != one.name):
             raise FeatureNotSupportedError(message)
 
@@ -124,10 +128,21 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
         )
         found = [one for one in child.foreign_keys if one.parent_id == key.id]
         found += [
-            one for one in child.foreign_keys if replace(one, id=key.id, name=key.name, comment="") == wanted
+            one
+            for one in child.foreign_keys
+            if replace(one, id=key.id, name=key.name, comment="", valid=one.valid and key.valid) == wanted
         ]
         if found:
-            _put(c, child.with_constraint(found[0].name, parent_id=key.id, deferral=key.deferral))
+            valid = key.enforced and (key.valid or found[0].valid)
+            changes = {
+                "parent_id": key.id,
+                "deferral": key.deferral,
+                "enforced": key.enforced,
+                "valid": valid,
+            }
+            _put(c, child.with_constraint(found[0].name, **changes))
+            if valid and not found[0].valid:
+                await test_rows(c, c.current(child), replace(found[0], enforced=True))
         else:
             await _add_foreign_key(c, child, replace(wanted, id=await c.new_ids(1), parent_id=key.id))
 
@@ -137,7 +152,28 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc)
         parts = [table.name, *(table.column_at(position).name for position in key.columns)]
         key = replace(key, name=constraint_name(table, None, parts, "fkey"))
     c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
-    await test_rows(c, c.current(table), key)
+    if key.valid:
+        await test_rows(c, c.current(table), key)
+
+
+def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDesc, child: TableDesc) -> None:
+    """Make a partition's columns follow the identity columns of its parent, whose earlier descriptor is given.
+
+    They begin to do so when the partition or the identity is new, and only since PostgreSQL 17.
+    """
+    had_child = isinstance(earlier, TableDesc) and child.id in earlier.child_ids
+    known = (
+        {column.sequence_id for column in earlier.columns if column.identity}
+        if isinstance(earlier, TableDesc) and had_child
+        else set()
+    )
+    for name, column in visible_columns(parent).items():
+        own = column_of(child, name)
+        begins = column.identity and column.sequence_id not in known and c.info.postgres.major >= 17
+        if own.has_parent_identity or (begins and own.not_null and own.default is None):
+            sequence_id = column.sequence_id if column.identity else 0
+            child = child.with_column(replace(own, identity=column.identity, sequence_id=sequence_id))
+    _put(c, child)
 
 
 async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:

@@ -33,13 +33,18 @@ def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool)
     for index in table.named_indexes:
         if index.stable_id:
             continue
-        if index.operators:
-            raise FeatureNotSupportedError("exclusion constraints on partitioned tables are not supported")
-        names = {table.column_at(position).name for position in index.columns}
-        if (index.unique or index.deferral) and any(part.column not in names for part in table.partition_key):
-            raise FeatureNotSupportedError(
-                "unique constraint on partitioned table must include all partitioning columns"
-            )
+        operators = index.operators or ("=",) * len(index.columns)
+        pairs = zip(index.columns, operators, strict=True)
+        names = {table.column_at(position).name for position, operator in pairs if operator == "="}
+        if any(part.column not in names for part in table.partition_key):
+            if index.operators:
+                raise FeatureNotSupportedError(
+                    "exclusion constraint on partitioned table must compare all partitioning columns with ="
+                )
+            if index.unique or index.deferral:
+                raise FeatureNotSupportedError(
+                    "unique constraint on partitioned table must include all partitioning columns"
+                )
         table = table.with_index(replace(index, stable_id=index.id, valid=not (only and table.child_ids)))
         c.apply([table])
 
@@ -74,7 +79,8 @@ def _definition(c: DdlContext, table: TableDesc, index: IndexDesc) -> ast.Create
 def _can_attach(
     c: DdlContext, child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc
 ) -> bool:
-    kind = part.constraint >= whole.constraint and part.deferral == whole.deferral and not part.operators
+    kind = part.constraint >= whole.constraint and part.deferral == whole.deferral
+    kind = kind and (part.operators, part.temporal_key) == (whole.operators, whole.temporal_key)
     return kind and _definition(c, child, part) == _definition(c, parent, whole)
 
 
@@ -87,11 +93,20 @@ async def _make_child_index(
     storage = ast.Storage(options=tuple(tuple(one.split("=", 1)) for one in options))
     if whole.constraint:
         deferral: Any = next(word for word, letter in DEFERRALS.items() if letter == whole.deferral)
-        node = (
-            ast.PrimaryKey(None, names, storage=storage)
-            if primary
-            else ast.Unique(None, names, whole.nulls_distinct, None, deferral, storage=storage)
-        )
+        definition = replace(_definition(c, parent, whole), storage=storage)
+        shared: dict[str, Any] = {
+            "deferral": deferral,
+            "storage": storage,
+            "include": definition.include,
+            "has_period": bool(whole.temporal_key),
+        }
+        node: ast.Constraint
+        if whole.operators and not whole.temporal_key:
+            node = ast.Exclude(None, definition, whole.operators, deferral)
+        elif primary or whole.temporal_key == "PRIMARY KEY":
+            node = ast.PrimaryKey(None, names, **shared)
+        else:
+            node = ast.Unique(None, names, whole.nulls_distinct, **shared)
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
         name = ast.Name((c.catalog.descriptors[child.schema_id].name, child.name))

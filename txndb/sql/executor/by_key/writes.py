@@ -77,11 +77,11 @@ class KeyedWrites:
         table = target.table
         for desc in table.foreign_keys:
             is_tested = changed_columns is None or not changed_columns.isdisjoint(tested_columns(table, desc))
-            if is_tested and desc.id not in table.disabled_key_ids:
+            if is_tested and desc.enforced and desc.id not in table.disabled_key_ids:
                 if desc.table_id not in uses:  # The plan would outlive a change of the parent.
                     raise UnsupportedPlanError
                 reference = reference_of(catalog, table, desc)
-                if reference.parent.table.strategy:
+                if reference.parent.table.strategy or desc.has_period:
                     raise UnsupportedPlanError
                 self._foreign_keys.append(
                     _ForeignKey(desc, reference, index_info(reference.parent.table, reference.key))

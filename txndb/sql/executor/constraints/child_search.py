@@ -18,7 +18,7 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Codegen, Row
-from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, reference_of
+from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, reference_of, scalar_part_of
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.scans.scan_spec import make_program
@@ -40,14 +40,17 @@ Read = Callable[[], Awaitable[list[bytes | None]]]
 
 
 class ChildSearch:
-    """The search for the children of one foreign key, in its table or in all partitions of that table."""
+    """The search for the children of one foreign key, in its table or in all partitions of that table.
+
+    For a temporal foreign key, it disregards the PERIOD.
+    """
 
     def __init__(self, catalog: Catalog, reference: Reference) -> None:
         root = reference.child.table
-        self.tables = {
-            table.id: TableSearch(reference_of(catalog, table, desc), root)
-            for table, desc in _stored_copies(catalog, root, reference.desc)
-        }
+        copies = [reference_of(catalog, *copy) for copy in _stored_copies(catalog, root, reference.desc)]
+        if reference.desc.has_period:
+            copies = [scalar_part_of(catalog, copy) for copy in copies]
+        self.tables = {copy.child.table.id: TableSearch(copy, root) for copy in copies}
         """The search in each table that stores rows, by its id."""
         self.descriptors = [root, *(table.codec.table for table in self.tables.values())]
 

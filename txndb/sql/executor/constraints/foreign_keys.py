@@ -11,6 +11,8 @@ Invariants:
    constraint yet, and so may remove the key without locking its existence key (rule D11).
 3. A parent in a reference table needs no lock, because the catalog lease keeps it until the commit (rule N9).
 4. Under snapshot isolation, a parent must also be in the snapshot, and must not have been removed since (rule I1).
+5. A child with a PERIOD has as parents all rows that agree with it in the other columns. The existence key is that of
+   those columns. The check then scans the parents' index entries with a shared lock.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.constraints.periods import PERIOD_WORK, covered_time
 from txndb.sql.executor.constraints.referenced_partition import StoredKey, stored_key
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
@@ -47,7 +50,7 @@ class Reference:
     """A compiled foreign key. `child` is the referencing table and `parent` the referenced one."""
 
     def __init__(self, catalog: Catalog, child: TableDesc, parent: TableDesc, desc: ForeignKeyDesc) -> None:
-        index = parent.referenced_index(desc.referenced)
+        index = parent.referenced_index(desc.referenced, desc.has_period)
         if index is None:
             raise InternalError(f"the index that foreign key {desc.name} references does not exist")
         self.desc = desc
@@ -106,7 +109,7 @@ class Reference:
         if not table.strategy:
             return own
         values = {table.column_at(position).name: parent_row[position] for position in self.parent_columns}
-        return stored_key(catalog, table, values) or own
+        return stored_key(catalog, table, values, self.desc.has_period) or own
 
     def removed_keys(self, old: Rows, new: Rows) -> RemovedKeys:
         """Return the keys of parent rows that were deleted, or that lost their key in an update to `new`."""
@@ -194,19 +197,65 @@ class Reference:
             f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
         ).restrict_detail_to(self.child.table, self.desc.columns)
 
-    def still_referenced(self, row: Row, env: EvalContext) -> SqlError:
+    def still_referenced(
+        self, row: Row, env: EvalContext, code: str = SqlState.FOREIGN_KEY_VIOLATION
+    ) -> SqlError:
         """Return the error for a removed parent row that a child still refers to."""
         names, values = _named(self.parent, self.desc.referenced, row, env)
         child = self.child.table.name
         parent = self.parent.table.name
         return sql_error(
-            SqlState.FOREIGN_KEY_VIOLATION,
+            code,
             f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
             f'on table "{child}"',
             detail=f'Key ({names})=({values}) is still referenced from table "{child}".',
             **table_fields(self.child.table),
             constraint=self.desc.name,
         ).restrict_detail_to(self.parent.table, self.desc.referenced)
+
+
+class ScalarPart(Reference):
+    """A temporal foreign key without its PERIOD. Its keys are prefixes of the keys of the parent's index."""
+
+    def __init__(self, catalog: Catalog, whole: Reference) -> None:
+        super().__init__(catalog, whole.child.table, whole.parent.table, whole.desc)
+        self.columns = self.columns[:-1]
+        self.parent_columns = self.parent_columns[:-1]
+        self._convert.pop()
+
+    def key_of_parent(self, parent_row: Row) -> bytes:
+        return self.key.encoder(len(self.columns))([parent_row[p] for p in self.parent_columns])
+
+    def keys_of(self, rows: Rows) -> list[bytes]:
+        return [self.key_of_parent(self.parent_row_for(row)) for row in rows]
+
+
+def scalar_part_of(catalog: Catalog, reference: Reference) -> ScalarPart:
+    """Return a temporal foreign key without its PERIOD, which is compiled once per catalog version."""
+    key = ("scalar part", reference.desc.id)
+    found = catalog.derived.get(key)
+    if not isinstance(found, ScalarPart):
+        found = catalog.derived[key] = ScalarPart(catalog, reference)
+    return found
+
+
+async def uncovered_rows(reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog) -> Rows:
+    """Return the child rows of a temporal foreign key whose periods their parents do not cover (invariant 5)."""
+    scalar = scalar_part_of(catalog, reference)
+    rows_by_key: dict[bytes, Rows] = {}
+    for key, row in zip(scalar.keys_of(rows), rows, strict=True):
+        rows_by_key.setdefault(key, []).append(row)
+    await txn_of(x).get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
+    uncovered: Rows = []
+    for key, children in rows_by_key.items():
+        parent_row = reference.parent_row_for(children[0])
+        index = reference.place_of(key, parent_row, catalog).unique_index
+        covered = await covered_time(index, [parent_row[p] for p in scalar.parent_columns], x)
+        for row in children:
+            if not covered.contains(row[reference.columns[-1]]):
+                uncovered.append(row)
+            await x.yield_to_loop(PERIOD_WORK)
+    return uncovered
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
@@ -242,11 +291,11 @@ def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Re
 
 
 def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
-    """Return the foreign keys that reference a table, in the order in which their checks and actions run."""
+    """Return the enforced foreign keys to a table, in the order in which their checks and actions run."""
     found: list[Reference] = []
     for child in catalog.referencing(table.id):
         keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
-        found += [reference_of(catalog, child, desc) for desc in keys]
+        found += [reference_of(catalog, child, desc) for desc in keys if desc.enforced]
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
@@ -256,9 +305,8 @@ def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[by
     if x.env.is_replica or x.txn is None:
         return parents
     for desc in table.foreign_keys:
-        is_checked = desc.id not in table.disabled_key_ids and not x.deferred.is_deferred(
-            desc.id, desc.deferral
-        )
+        is_enabled = desc.enforced and desc.id not in table.disabled_key_ids
+        is_checked = is_enabled and not desc.has_period and not x.deferred.is_deferred(desc.id, desc.deferral)
         if is_checked and not x.work.block.is_uncommitted(table, desc):
             reference = reference_of(x.catalog, table, desc)
             if not reference.parent.table.strategy and _leased_parents(reference, x) is None:
@@ -346,6 +394,11 @@ async def check_children(
     snapshot = txn.snapshot if catalog is None else None
     for reference in references:
         rows = reference.rows_to_check(old, new)
+        if reference.desc.has_period:
+            if rows and (uncovered := await uncovered_rows(reference, rows, x, catalog or x.catalog)):
+                raise reference.missing(uncovered[0], x.env)
+            children.append({})
+            continue
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
         children.append(rows_by_key)
         own_places = reference.places_of(rows_by_key, catalog or x.catalog)

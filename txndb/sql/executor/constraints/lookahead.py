@@ -45,6 +45,8 @@ async def looking_ahead(
     caches: dict[tuple[int, KeySource], ChildCache] = {}
     upcoming: dict[KeySource, UpcomingKeys] = {}
     for key, removed in (await locked_keys(entries, steps, x)).items():
+        if key.action.reference.desc.has_period:
+            continue
         if key.source not in upcoming:
             upcoming[key.source] = UpcomingKeys(removed)
         caches[key.id, key.source] = key.action.new_cache(upcoming[key.source], x)

@@ -29,7 +29,12 @@ WINDOW_BYTES: Final = 8 * 1024 * 1024
 """This much of a queue is handled together, because each search for children may scan a whole table."""
 CHECKED_ROWS_MAX = 1024
 """The most rows whose own constraints are checked together, between two turns of the event loop."""
-VIOLATIONS: Final = (SqlState.FOREIGN_KEY_VIOLATION, SqlState.UNIQUE_VIOLATION, SqlState.EXCLUSION_VIOLATION)
+VIOLATIONS: Final = (
+    SqlState.FOREIGN_KEY_VIOLATION,
+    SqlState.RESTRICT_VIOLATION,
+    SqlState.UNIQUE_VIOLATION,
+    SqlState.EXCLUSION_VIOLATION,
+)
 
 
 async def check_unique(codec: TableCodec, index: IndexCodec, rows: Rows, x: ExecContext) -> None:

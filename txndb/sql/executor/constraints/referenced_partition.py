@@ -25,7 +25,9 @@ class StoredKey(NamedTuple):
     key: bytes
 
 
-def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Datum]) -> StoredKey | None:
+def stored_key(
+    catalog: Catalog, table: TableDesc, values: Mapping[str, Datum], has_period: bool
+) -> StoredKey | None:
     """Return the key in a partition's unique index for these values by column name, or None if there is no
     partition."""
     while table.strategy:
@@ -35,7 +37,7 @@ def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Datum]) 
         table = table_of(catalog, found)
     columns = visible_columns(table)
     row = {columns[name].position: value for name, value in values.items()}
-    index = table.referenced_index(row)
+    index = table.referenced_index(row, has_period)
     assert index is not None
     codec = table_codec(catalog, table)
     index_codec = codec.index_codec(index.id)

@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc
@@ -29,7 +30,14 @@ from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.constraints.child_cache import ChildCache, UpcomingKeys
 from txndb.sql.executor.constraints.child_search import ChildSearch
-from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, references_to
+from txndb.sql.executor.constraints.foreign_keys import (
+    Reference,
+    RemovedKeys,
+    references_to,
+    scalar_part_of,
+    uncovered_rows,
+)
+from txndb.sql.executor.constraints.periods import PERIOD_WORK, Periods
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.modify.modify_table import ModifyTable
@@ -101,6 +109,8 @@ class ReferentialAction:
             await self._change_children(removed, new, x, cache)
         if not self.writes or self.kind == SET_DEFAULT:  # The default may be the very key that was removed.
             key = await self.referenced_key(removed, x, cache, may_be_replaced=self.kind != RESTRICT)
+            if key is not None and self.kind == RESTRICT and session_of(x.env).info.postgres.major >= 18:
+                raise self.reference.still_referenced(removed[key], x.env, SqlState.RESTRICT_VIOLATION)
             if key is not None:
                 raise self.reference.still_referenced(removed[key], x.env)
 
@@ -111,6 +121,8 @@ class ReferentialAction:
 
         With `may_be_replaced`, a key is exempt if another parent row has it by now.
         """
+        if self.reference.desc.has_period:
+            return min(await self._needed_periods(removed, x), default=None)
         if may_be_replaced:
             removed = await self._still_missing(removed, x)
         if not removed:
@@ -123,12 +135,36 @@ class ReferentialAction:
 
     async def referenced_keys(self, removed: RemovedKeys, x: ExecContext) -> set[bytes]:
         """Return all the removed keys that a child still refers to, and that no other parent row has by now."""
+        if self.reference.desc.has_period:
+            return await self._needed_periods(removed, x)
         keys: set[bytes] = set()
         if missing := await self._still_missing(removed, x):
             async for table, rows in self.search.find(missing, x, Lock.SHARED):
                 keys.update(key for key, _ in table.with_parent_keys(rows))
                 await x.yield_to_loop(len(rows))
         return keys
+
+    async def _needed_periods(self, removed: RemovedKeys, x: ExecContext) -> set[bytes]:
+        """Return the removed keys of a temporal key that overlap a child which the remaining parents do not cover."""
+        reference = self.reference
+        scalar = scalar_part_of(x.catalog, reference)
+        period = reference.parent_columns[-1]
+        groups: dict[bytes, RemovedKeys] = {}
+        for key, row in removed.items():
+            groups.setdefault(scalar.key_of_parent(row), {})[key] = row
+            await x.yield_to_loop(1)
+        await lock_removed_keys(groups, x)
+        one_of_each = {prefix: next(iter(rows.values())) for prefix, rows in groups.items()}
+        needed: set[bytes] = set()
+        async for table, found in self.search.find(one_of_each, x, Lock.SHARED):
+            children = [row for row in table.to_root(found) if row[reference.columns[-1]] is not None]
+            for child in await uncovered_rows(reference, children, x, x.catalog):
+                # The children of a key that is NOT VALID may never have been covered.
+                own_time = Periods([child[reference.columns[-1]]])
+                parents = groups[scalar.keys_of([child])[0]]
+                needed.update(key for key, row in parents.items() if own_time.overlaps(row[period]))
+                await x.yield_to_loop(PERIOD_WORK * len(parents))
+        return needed
 
     async def _still_missing(self, removed: RemovedKeys, x: ExecContext) -> RemovedKeys:
         keys = list(removed)

@@ -41,7 +41,9 @@ class RowChecks:
                 self.deferrable.append(index)
             elif index.index.operators:
                 self.exclusions.append(index)
-        enabled = (desc for desc in table.foreign_keys if desc.id not in table.disabled_key_ids)
+        enabled = (
+            desc for desc in table.foreign_keys if desc.enforced and desc.id not in table.disabled_key_ids
+        )
         self._foreign_keys = sorted(enabled, key=lambda desc: desc.id)
 
     async def check_index(

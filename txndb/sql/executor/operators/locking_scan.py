@@ -54,7 +54,9 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
             index.id: None
             for child in catalog.referencing(above.id)
             for key in child.foreign_keys
-            if key.table_id == above.id and (index := above.referenced_index(key.referenced)) is not None
+            if key.table_id == above.id
+            and not key.has_period
+            and (index := above.referenced_index(key.referenced)) is not None
         }
         if above is table:
             keys += [(codec.index_codec(one), tuple) for one in indexes if one != table.primary.id]

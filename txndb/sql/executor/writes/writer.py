@@ -47,7 +47,7 @@ from txndb.sql.executor.writes.entries import (
 )
 from txndb.sql.executor.writes.published_writes import published_writes
 from txndb.sql.plan.expr import Expr
-from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
+from txndb.sql.plan.physical import NOT_NULL_CHECK, PARTITION_CHECK, POLICY_CHECK
 from txndb.sql.types.context import EvalContext
 from txndb.txn.api import Lock, ReadView, Txn
 
@@ -94,7 +94,9 @@ class Constraints:
     ):
         self.codec = codec
         table = codec.table
-        self.not_null = tuple((c.position, c.name) for c in table.columns if c.not_null)
+        self.not_null = tuple(
+            (c.position, c.name) for c in table.columns if c.refuses_nulls and not c.is_computed_on_read
+        )
         self.checks: list[tuple[str, Batch]] = []
         self._policies: dict[str, Batch] = {}
         """The row security checks by event, such as UPDATE. The key "" has the check for the statement's own event."""
@@ -154,6 +156,8 @@ class Constraints:
                     raise self._null(row, name, x.env)
         for name, violating in self.checks:
             bad = violating(rows, x.params, x.env)
+            if bad and name.startswith(NOT_NULL_CHECK):
+                raise self._null(bad[0], name.removeprefix(NOT_NULL_CHECK), x.env)
             if bad:
                 what = "partition constraint" if name == PARTITION_CHECK else f'check constraint "{name}"'
                 table = self.codec.table.name
@@ -181,7 +185,9 @@ class Constraints:
     def _failing(self, row: Row, env: EvalContext) -> str:
         parts = []
         for column in self.codec.table.columns:
-            if not column.hidden:
+            if column.is_computed_on_read:
+                parts.append("virtual")
+            elif not column.hidden:
                 parts.append(value_text(self.codec, column.position, row[column.position], env))
         return f"Failing row contains ({', '.join(parts)})."
 

@@ -24,6 +24,9 @@ drop_not_null = NodeBuilder(ast.SetNotNull, "column", not_null=False)
 set_type = NodeBuilder(ast.SetType, "column type collation using")
 drop_identity = NodeBuilder(ast.SetIdentity, "column if_exists", identity="")
 drop_expression = NodeBuilder(ast.DropExpression, "column if_exists")
+set_expression = NodeBuilder(ast.SetExpression, "column expr")
+set_access_method = NodeBuilder(ast.SetAccessMethod, "method")
+inherit_constraint = NodeBuilder(ast.AlterConstraint, "name", no_inherit=False)
 set_tablespace = NodeBuilder(ast.SetOptions, "tablespace", options=())
 cluster_on = NodeBuilder(ast.ClusterOn, "index")
 validate_constraint = NodeBuilder(ast.ValidateConstraint, "name")
@@ -69,7 +72,15 @@ def split(
 def add_constraint(ctx: ParseContext, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
     (constraint,) = constraints
     if isinstance(constraint, ast.TableNotNull):
-        return ast.SetNotNull(constraint.column, not_null=True, pos=pos)
+        return ast.SetNotNull(
+            constraint.column,
+            not_null=True,
+            origin="ADD",
+            name=constraint.name,
+            valid=constraint.valid,
+            no_inherit=constraint.no_inherit,
+            pos=pos,
+        )
     return ast.AddConstraint(constraint, pos=pos)
 
 
@@ -112,9 +123,11 @@ def column_options_change(
 
 
 def column_property(
-    ctx: ParseContext, pos: int, column: Token, word: Token, value: str | int | None
+    ctx: ParseContext, pos: int, column: Token, word: Token, value: str | int | None = None
 ) -> ast.AlterAction:
-    return ast.SetColumnProperty(column.value, word.kind, "default" if value is None else value, pos=pos)
+    if value is None:
+        value = -1 if word.kind == "STATISTICS" else "default"
+    return ast.SetColumnProperty(column.value, word.kind, value, pos=pos)
 
 
 def set_persistence(ctx: ParseContext, pos: int, word: Token) -> ast.AlterAction:
@@ -132,4 +145,16 @@ def unsupported_able(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
 def alter_constraint(
     ctx: ParseContext, pos: int, name: Token, attributes: list[Attribute] | None
 ) -> ast.AlterAction:
-    return ast.AlterConstraint(name.value, deferral_of(attributes or []), pos=pos)
+    positions = {attribute.name: attribute.pos for attribute in attributes or ()}
+    if "NOT VALID" in positions:
+        message = "constraints cannot be altered to be NOT VALID"
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=positions["NOT VALID"])
+    deferral = deferral_of(attributes or [])
+    others = positions.keys() & {"ENFORCED", "NOT ENFORCED", "NO INHERIT"}
+    return ast.AlterConstraint(
+        name.value,
+        deferral=None if others and others == positions.keys() else deferral,
+        enforced="ENFORCED" in others if others - {"NO INHERIT"} else None,
+        no_inherit="NO INHERIT" in others or None,
+        pos=pos,
+    )

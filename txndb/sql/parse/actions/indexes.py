@@ -9,15 +9,23 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
 
 index_column = NodeBuilder(ast.ColumnRef, "parts")
-reindex = NodeBuilder(ast.Reindex, "kind concurrently name")
 database_setting = NodeBuilder(ast.AlterSettings, "database change", role=None)
 role_setting = NodeBuilder(ast.AlterSettings, "_noun role database change")
 create_database = NodeBuilder(ast.CreateDatabase, "if_not_exists name options")
 alter_database = NodeBuilder(ast.AlterDatabase, "name options")
 database_option = NodeBuilder(ast.StorageParameter, "name value")
+
+
+def reindex(
+    ctx: ParseContext, pos: int, kind: ObjectKind, concurrently: bool | None, name: ast.Name | None
+) -> ast.Reindex:
+    if name is None and kind != ObjectKind.DATABASE:
+        raise ctx.fail(None)
+    return ast.Reindex(kind, name or ast.Name(("",)), bool(concurrently), pos=pos)
 
 
 def create_index(

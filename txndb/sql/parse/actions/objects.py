@@ -33,6 +33,7 @@ own_table = NodeBuilder(ast.Owner, "if_exists name role", kind=ObjectKind.TABLE)
 comment = NodeBuilder(ast.Comment, "kind name text")
 truncate = NodeBuilder(ast.Truncate, "tables restart_identity cascade")
 create_statistics = NodeBuilder(CreateStatistics, "if_not_exists name kinds exprs table", kinds=())
+create_unnamed_statistics = NodeBuilder(CreateStatistics, "kinds exprs table", kinds=())
 drop_statistics = NodeBuilder(ChangeStatistics, "if_exists names _cascade", verb="DROP")
 
 
@@ -199,7 +200,9 @@ def schema_with(
     return msgspec.structs.replace(schema, elements=tuple(elements))
 
 
-def statistics_change(ctx: ParseContext, pos: int, verb: Token, value: str | int) -> tuple[str, str | int]:
+def statistics_change(
+    ctx: ParseContext, pos: int, verb: Token, value: str | int = -1
+) -> tuple[str, str | int]:
     return verb.kind, value
 
 

@@ -48,8 +48,8 @@ def column_options(ctx: ParseContext, pos: int, name: Token, items: list[Any] | 
     The node gets `text` as a placeholder, because the real type is that of the parent's column.
     """
     made = column_def(ctx, pos, name, ast.TypeName(("text",)), storage=None, compression=None, items=items)
-    if any(isinstance(one, ast.Generated) for one in made.constraints):
-        unsupported("identity and generated columns defined on a partition are", pos)
+    if any(isinstance(one, ast.Generated) and one.expr is None for one in made.constraints):
+        unsupported("identity columns defined on a partition are", pos)
     return made
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast, keywords
-from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of, unsupported
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
 from txndb.sql.parse.ast.partitions import PartitionBy
@@ -47,6 +47,13 @@ class KeyAction(NamedTuple):
     pos: int
 
 
+class KeyColumns(NamedTuple):
+    """The column list of a key, and whether its last column is WITHOUT OVERLAPS or a PERIOD."""
+
+    names: tuple[str, ...] = ()
+    has_period: bool = False
+
+
 class Attribute(NamedTuple):
     """A constraint attribute, such as DEFERRABLE or NOT VALID."""
 
@@ -61,8 +68,17 @@ _KINDS: Final[dict[type, str]] = {
     ast.PrimaryKey: "PRIMARY KEY",
     ast.ForeignKey: "FOREIGN KEY",
 }
+_FLAGS: Final = {
+    "NOT VALID": ("valid", False),
+    "NO INHERIT": ("no_inherit", True),
+    "ENFORCED": ("enforced", True),
+    "NOT ENFORCED": ("enforced", False),
+}
+"""The attributes other than those of deferral, each with the field of a constraint that it sets and its value."""
 
 
+not_null = NodeBuilder(ast.NotNull, "no_inherit", name=None)
+table_not_null = NodeBuilder(ast.TableNotNull, "column", name=None)
 null_allowed = NodeBuilder(ast.NotNull, name=None, negated=True)
 default_value = NodeBuilder(ast.DefaultValue, "expr", name=None)
 check = NodeBuilder(ast.Check, "_open expr _close no_inherit", name=None)
@@ -70,25 +86,11 @@ table_primary_index = NodeBuilder(ast.PrimaryKey, "using_index", name=None)
 table_unique_index = NodeBuilder(ast.Unique, "using_index", name=None)
 
 
-def not_null(ctx: ParseContext, pos: int, no_inherit: bool | None) -> ast.Constraint:
-    _refuse_no_inherit(no_inherit, pos)
-    return ast.NotNull(None, pos=pos)
-
-
-def table_not_null(ctx: ParseContext, pos: int, column: Token, no_inherit: bool | None) -> ast.Constraint:
-    _refuse_no_inherit(no_inherit, pos)
-    return ast.TableNotNull(None, column.value, pos=pos)
-
-
-def _refuse_no_inherit(no_inherit: bool | None, pos: int) -> None:
-    if no_inherit:
-        unsupported("NOT NULL with NO INHERIT is", pos)
-
-
 def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
     """Return when a constraint with these attributes is checked. Raise 42601 if they contradict each other."""
     names = {attribute.name for attribute in attributes}
-    if names >= {"DEFERRABLE", "NOT DEFERRABLE"} or names >= {"DEFERRED", "IMMEDIATE"}:
+    opposites = ({"DEFERRABLE", "NOT DEFERRABLE"}, {"DEFERRED", "IMMEDIATE"}, {"ENFORCED", "NOT ENFORCED"})
+    if any(names >= pair for pair in opposites):
         raise sql_error(
             SqlState.SYNTAX_ERROR, "conflicting constraint properties", position=attributes[-1].pos
         )
@@ -104,14 +106,15 @@ def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) ->
     kind = _KINDS.get(type(constraint), "NOT NULL")
     deferral = deferral_of(attributes)
     for attribute in attributes:
-        field = "valid" if attribute.name == "NOT VALID" else "deferral"
-        if not hasattr(constraint, field) and (attribute.name == "NOT VALID" or deferral):
+        field, value = _FLAGS.get(attribute.name, ("deferral", deferral))
+        if hasattr(constraint, field):
+            changes[field] = value
+        elif value != "":
             message = (
                 f"{kind} constraints cannot be marked {attribute.name.replace('DEFERRED', 'DEFERRABLE')}"
             )
-            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
-        if hasattr(constraint, field):
-            changes[field] = False if field == "valid" else deferral
+            position = attribute.pos if field == "enforced" else 0
+            raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message, position=position)
     return msgspec.structs.replace(constraint, **changes) if changes else constraint
 
 
@@ -124,8 +127,8 @@ def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
             made.append(item)
             given.append([])
         elif isinstance(item, Attribute):
-            if not made or not hasattr(made[-1], "deferral"):
-                name = item.name if "DEFERRABLE" in item.name else f"INITIALLY {item.name}"
+            if not made or not hasattr(made[-1], "enforced" if item.name in _FLAGS else "deferral"):
+                name = f"INITIALLY {item.name}" if item.name in ("DEFERRED", "IMMEDIATE") else item.name
                 raise sql_error(SqlState.SYNTAX_ERROR, f"misplaced {name} clause", position=item.pos)
             given[-1].append(item)
     return tuple(map(_with_attributes, made, given))
@@ -316,23 +319,33 @@ def named_constraint(ctx: ParseContext, pos: int, name: Token, constraint: ast.C
 
 
 def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, *storage: Any) -> ast.Constraint:
-    return table_unique(ctx, pos, distinct, [], *storage)
+    return ast.Unique(None, (), distinct is not False, storage=index_storage(*storage), pos=pos)
 
 
 def column_primary(ctx: ParseContext, pos: int, *storage: Any) -> ast.Constraint:
-    return table_primary_key(ctx, pos, [], *storage)
+    return ast.PrimaryKey(None, storage=index_storage(*storage), pos=pos)
 
 
-def column_references(ctx: ParseContext, pos: int, *references: Any) -> ast.Constraint:
-    return foreign_key(ctx, pos, [], *references)
+def column_references(
+    ctx: ParseContext, pos: int, table: ast.Name, referenced: list[str] | None, *clauses: Any
+) -> ast.Constraint:
+    return foreign_key(ctx, pos, KeyColumns(), table, KeyColumns(tuple(referenced or ())), *clauses)
+
+
+def key_columns(ctx: ParseContext, pos: int, names: list[str], without_overlaps: bool | None) -> KeyColumns:
+    return KeyColumns(tuple(names), bool(without_overlaps))
+
+
+def reference_columns(ctx: ParseContext, pos: int, names: list[str], period: str | None) -> KeyColumns:
+    return KeyColumns(tuple(names)) if period is None else KeyColumns((*names, period), has_period=True)
 
 
 def foreign_key(
     ctx: ParseContext,
     pos: int,
-    columns: list[str],
+    columns: KeyColumns,
     table: ast.Name,
-    referenced: list[str] | None,
+    referenced: KeyColumns | None,
     match: KeyAction | None,
     actions: list[tuple[str, KeyAction]] | None,
 ) -> ast.Constraint:
@@ -348,15 +361,18 @@ def foreign_key(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "MATCH PARTIAL not yet implemented", position=match.pos
         )
+    if referenced is not None and referenced.has_period != columns.has_period:
+        raise sql_error(SqlState.INVALID_FOREIGN_KEY, "foreign key uses PERIOD on only one of its tables")
     return ast.ForeignKey(
         None,
-        tuple(columns),
+        columns.names,
         table,
-        tuple(referenced or ()),
+        () if referenced is None else referenced.names,
         deleted and deleted.name,
         updated and updated.name,
         match.name if match is not None else "SIMPLE",
         deleted.columns if deleted is not None else (),
+        has_period=columns.has_period,
         pos=pos,
     )
 
@@ -427,15 +443,39 @@ def like_table(
     return ast.LikeTable(table, frozenset(including), pos=pos)
 
 
-def table_primary_key(ctx: ParseContext, pos: int, columns: list[str], *storage: Any) -> ast.Constraint:
-    return ast.PrimaryKey(None, tuple(columns), storage=index_storage(*storage), pos=pos)
-
-
-def key_with_include(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
-    unsupported("INCLUDE in a primary key or unique constraint is", pos)
+def table_primary_key(
+    ctx: ParseContext,
+    pos: int,
+    key: KeyColumns,
+    using_hash: bool | None,
+    include: list[str] | None,
+    *options: Any,
+) -> ast.Constraint:
+    return ast.PrimaryKey(
+        None,
+        key.names,
+        storage=index_storage(using_hash, *options),
+        include=tuple(include or ()),
+        has_period=key.has_period,
+        pos=pos,
+    )
 
 
 def table_unique(
-    ctx: ParseContext, pos: int, distinct: bool | None, columns: list[str], *storage: Any
+    ctx: ParseContext,
+    pos: int,
+    distinct: bool | None,
+    key: KeyColumns,
+    using_hash: bool | None,
+    include: list[str] | None,
+    *options: Any,
 ) -> ast.Constraint:
-    return ast.Unique(None, tuple(columns), distinct is not False, storage=index_storage(*storage), pos=pos)
+    return ast.Unique(
+        None,
+        key.names,
+        distinct is not False,
+        storage=index_storage(using_hash, *options),
+        include=tuple(include or ()),
+        has_period=key.has_period,
+        pos=pos,
+    )

@@ -175,7 +175,7 @@ class Comment(Statement, frozen=True, eq=False):
 
 
 class CreateStatistics(Statement, frozen=True, eq=False):
-    name: Name
+    name: Name | None
     table: Name
     kinds: tuple[str, ...]
     exprs: tuple[Expr, ...]

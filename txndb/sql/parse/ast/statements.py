@@ -34,12 +34,15 @@ class NotNull(Constraint, frozen=True, eq=False):
     """NOT NULL, or with `negated` the NULL clause, which is allowed and has no effect."""
 
     negated: bool = False
+    no_inherit: bool = False
 
 
 class TableNotNull(Constraint, frozen=True, eq=False):
     """NOT NULL as a table constraint, which can also name an inherited column."""
 
     column: str
+    no_inherit: bool = False
+    valid: bool = True
 
 
 class DefaultValue(Constraint, frozen=True, eq=False):
@@ -53,6 +56,9 @@ class PrimaryKey(Constraint, frozen=True, eq=False):
     using_index: str | None = None
     deferral: Deferral = ""
     storage: Storage = Storage()
+    include: tuple[str, ...] = ()
+    has_period: bool = False
+    """Whether the last column is WITHOUT OVERLAPS."""
 
 
 class Unique(Constraint, frozen=True, eq=False):
@@ -61,6 +67,8 @@ class Unique(Constraint, frozen=True, eq=False):
     using_index: str | None = None
     deferral: Deferral = ""
     storage: Storage = Storage()
+    include: tuple[str, ...] = ()
+    has_period: bool = False
 
 
 class Exclude(Constraint, frozen=True, eq=False):
@@ -78,6 +86,7 @@ class Check(Constraint, frozen=True, eq=False):
     expr: Expr
     valid: bool = True
     no_inherit: bool = False
+    enforced: bool = True
 
 
 class ForeignKey(Constraint, frozen=True, eq=False):
@@ -93,6 +102,9 @@ class ForeignKey(Constraint, frozen=True, eq=False):
     delete_columns: tuple[str, ...] = ()
     deferral: Deferral = ""
     valid: bool = True
+    enforced: bool = True
+    has_period: bool = False
+    """Whether the last column, on both sides, is a PERIOD."""
 
 
 class Generated(Constraint, frozen=True, eq=False):
@@ -163,7 +175,7 @@ class CreateIndex(Statement, frozen=True, eq=False):
 
 
 class Reindex(Statement, frozen=True, eq=False):
-    """REINDEX of an index, a table, a schema or a database."""
+    """REINDEX of an index, a table, a schema or a database. The name of the current database may be empty."""
 
     kind: ObjectKind
     name: Name
@@ -283,10 +295,15 @@ class SetDefault(AlterAction, frozen=True, eq=False):
 
 
 class SetNotNull(AlterAction, frozen=True, eq=False):
-    """SET NOT NULL, or DROP NOT NULL if `not_null` is false."""
+    """SET NOT NULL or ADD [CONSTRAINT name] NOT NULL, or DROP NOT NULL if `not_null` is false."""
 
     column: str
     not_null: bool
+    origin: Lit["SET", "ADD", "IMPLIED"] = "SET"
+    """IMPLIED stands for a change that follows from another, such as one of the parent table."""
+    name: str | None = None
+    valid: bool = True
+    no_inherit: bool = False
 
 
 class SetType(AlterAction, frozen=True, eq=False):
@@ -312,6 +329,19 @@ class DropExpression(AlterAction, frozen=True, eq=False):
 
     column: str
     if_exists: bool = False
+
+
+class SetExpression(AlterAction, frozen=True, eq=False):
+    """SET EXPRESSION of a generated column."""
+
+    column: str
+    expr: Expr
+
+
+class SetAccessMethod(AlterAction, frozen=True, eq=False):
+    """SET ACCESS METHOD. `method` is None for DEFAULT."""
+
+    method: str | None
 
 
 class SetOptions(AlterAction, frozen=True, eq=False):
@@ -349,8 +379,12 @@ class ReplicaIdentity(AlterAction, frozen=True, eq=False):
 
 
 class AlterConstraint(AlterAction, frozen=True, eq=False):
+    """ALTER CONSTRAINT. A property that is None stays as it is."""
+
     name: str
-    deferral: Deferral
+    deferral: Deferral | None = None
+    enforced: bool | None = None
+    no_inherit: bool | None = None
 
 
 class ValidateConstraint(AlterAction, frozen=True, eq=False):
