@@ -33,10 +33,23 @@ def test_client_and_server_detect_a_network_outage_but_keep_slow_connections_ope
 
 @pytest.mark.process
 @pytest.mark.skipif(psycopg.pq.version() < 180000, reason="needs libpq 18")
-def test_server_negotiates_protocol_3_0_when_libpq_requests_a_newer_one(node_url: str) -> None:
-    with psycopg.connect(node_url, max_protocol_version="latest") as conn:
-        assert conn.pgconn.full_protocol_version == 30000
+def test_server_speaks_protocol_3_2_and_cancels_with_its_long_key(node_url: str) -> None:
+    with psycopg.connect(node_url, max_protocol_version="latest", autocommit=True) as conn:
+        assert conn.pgconn.full_protocol_version == 30002
         assert conn.execute("SELECT pg_backend_pid()").fetchone() == (conn.info.backend_pid,)
+        conn.add_notice_handler(lambda _: conn.cancel_safe())
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            conn.execute("DO $$ BEGIN RAISE NOTICE 'running'; PERFORM pg_sleep(60); END $$")
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("compatibility", "reported"), [("postgres15", None), ("postgres18", "a")])
+def test_search_path_is_reported_as_by_postgres_18(
+    node_url: str, compatibility: str, reported: str | None
+) -> None:
+    with psycopg.connect(node_url, options=f"-c txndb.compatibility={compatibility}") as conn:
+        conn.execute("SET search_path = a")
+        assert conn.info.parameter_status("search_path") == reported
 
 
 def test_driver_recognizes_libpq_connection_parameters() -> None:

@@ -162,7 +162,12 @@ def notification_response(process_id: int, channel: str, payload: str) -> bytes:
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
     """Build BackendKeyData, with the process ID and secret key that the client needs for a CancelRequest."""
-    return message(b"K", pack_i32(process_id) + secret.to_bytes(4, "big"))
+    return message(b"K", pack_i32(process_id) + secret_bytes(secret))
+
+
+def secret_bytes(secret: int) -> bytes:
+    """Encode a secret key in 4 bytes, or in as many more as it needs."""
+    return secret.to_bytes(max(4, (secret.bit_length() + 7) // 8), "big")
 
 
 def negotiate_protocol_version(minor: int, unrecognized: Sequence[str]) -> bytes:

@@ -52,6 +52,10 @@ TEXT: Final = 0
 BINARY: Final = 1
 
 
+CANCEL_KEY_BYTES_MAX: Final = 256
+"""The limit of protocol 3.2. Before that version, a key has 4 bytes."""
+
+
 class SSLRequest(msgspec.Struct, frozen=True):
     """The client asks for TLS; the answer is one byte, S or N."""
 
@@ -383,12 +387,12 @@ class FrontendParser:
             return SSLRequest()
         if code == GSSENC_CODE and len(body) == 4:
             return GSSENCRequest()
-        if code == CANCEL_CODE and len(body) == 12:
+        if code == CANCEL_CODE and 12 <= len(body) <= 8 + CANCEL_KEY_BYTES_MAX:
             self._dead = True
-            return CancelRequest(unpack_i32(body, 4)[0], unpack_u32(body, 8)[0])
+            return CancelRequest(unpack_i32(body, 4)[0], int.from_bytes(body[8:], "big"))
         if code >> 16 != 3:
             self._dead = True
-            text = f"unsupported frontend protocol {code >> 16}.{code & 0xFFFF}: server supports 3.0"
+            text = f"unsupported frontend protocol {code >> 16}.{code & 0xFFFF}: server supports 3.0 to 3.2"
             return Malformed(ProtocolError(text), True)
         try:
             parameters = _startup_parameters(body)

@@ -187,3 +187,5 @@ class Since:
     """Stored definitions may use the functions, casts and query syntax that came with PostgreSQL 16 to 18."""
     POSTGRES_18_OBJECTS: Final = 16
     """Descriptors may have the properties that PostgreSQL 16 to 18 added (`ddl.newer_properties`)."""
+    LONG_CANCEL_KEYS: Final = 16
+    """The nodes of a machine forward cancel requests with the long keys of protocol 3.2."""

@@ -26,8 +26,6 @@ def test_memberships_and_privileges_of_postgresql_18_carry_over_or_are_reported(
     output = migrate(source, target, "--yes", "--no-follow")
     assert [line[4:] for line in output.splitlines() if line.startswith("  - ")] == [
         "GRANT SELECT ON TABLE public.paid_orders TO pg_checkpoint",
-        "the membership of guest in readers",
-        "the privilege MAINTAIN of readers on 1 table",
         "public.orders.tax",
         "public.paid_orders.tax",
     ]

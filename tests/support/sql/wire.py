@@ -158,8 +158,10 @@ class Client:
             self.connection.exec_(sql)
         tables = self.connection.exec_(b"SELECT tablename FROM pg_tables WHERE schemaname = 'public'")
         for i in range(tables.ntuples):
-            # CASCADE is needed because the tables are not listed in dependency order.
-            dropped = self.connection.exec_(b'DROP TABLE "' + (tables.get_value(i, 0) or b"") + b'" CASCADE')
+            # CASCADE is needed because the tables are not listed in dependency order, and may drop later ones.
+            dropped = self.connection.exec_(
+                b'DROP TABLE IF EXISTS "' + (tables.get_value(i, 0) or b"") + b'" CASCADE'
+            )
             assert dropped.status == pq.ExecStatus.COMMAND_OK, dropped.error_message
         for kind, query in _LEFTOVER_QUERIES.items():
             others = self.connection.exec_(query)

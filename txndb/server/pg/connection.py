@@ -55,6 +55,7 @@ from txndb.server.pg.login import Handshake
 from txndb.server.pg.pipelines import Executions, take_executions
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.startup import (
+    NEWEST_PROTOCOL_MINOR,
     error_response,
     greeting,
     ignored_options_warning,
@@ -143,6 +144,7 @@ class PgConnection:
         """The route of the first queued message, if the socket's callback has decided it for the task."""
         self.process_id = 0
         self.secret = 0
+        self.protocol_minor = 0
 
     # Calls from asyncio.
 
@@ -377,8 +379,9 @@ class PgConnection:
             )
         database, options, unknown = session_options(message.parameters)
         self._is_walsender = wants_replication(message.parameters)
-        if message.minor > 0 or unknown:
-            self._out.append(backend.negotiate_protocol_version(0, unknown))
+        self.protocol_minor = min(message.minor, NEWEST_PROTOCOL_MINOR)
+        if message.minor > self.protocol_minor or unknown:
+            self._out.append(backend.negotiate_protocol_version(self.protocol_minor, unknown))
         async with handshake.authenticate(user, database):
             await self._open_session(
                 user, database, options, handshake, ignored_options_warning(message.parameters)

@@ -24,6 +24,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from txndb.errors import TxndbError
+from txndb.pgwire.backend import secret_bytes
 from txndb.resources.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import default_rules
@@ -31,6 +32,7 @@ from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.contract import HandOver, NewSession, TypeIO
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache
+from txndb.server.pg.startup import LONG_KEY_BITS
 from txndb.server.pg.stream import PgStream
 
 if TYPE_CHECKING:
@@ -71,6 +73,7 @@ class PgServer:
         it.
         """
         self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
+        self.can_forward_long_keys: Callable[[], bool] = lambda: True
         """With `--processes`, forwards a cancel request for an unknown connection to the machine's other node
         processes.
         """
@@ -114,6 +117,8 @@ class PgServer:
         while process_id in self._connections:  # ids wrap around, and pooled connections live long
             process_id = self._process_ids()
         self._connections[process_id] = connection
+        if connection.protocol_minor >= 2 and self.can_forward_long_keys():
+            return process_id, secrets.randbits(LONG_KEY_BITS) | 1 << (LONG_KEY_BITS - 1)
         return process_id, secrets.randbits(32)
 
     def unregister(self, process_id: int) -> None:
@@ -136,9 +141,7 @@ class PgServer:
         """
         connection = self._connections.get(process_id)
         if connection is not None:
-            given = secret.to_bytes(4, "big")
-            expected = connection.secret.to_bytes(4, "big")
-            if hmac.compare_digest(given, expected):
+            if hmac.compare_digest(secret_bytes(secret), secret_bytes(connection.secret)):
                 connection.cancel_statement()
         return connection is not None
 

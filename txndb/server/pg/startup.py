@@ -17,6 +17,9 @@ from txndb.sql.session.api import Notice
 
 DEFAULT_DATABASE: Final = "defaultdb"
 
+NEWEST_PROTOCOL_MINOR: Final = 2
+LONG_KEY_BITS: Final = 256
+"""The size of a cancel key in protocol 3.2."""
 BASE_PARAMETERS: Final = {
     "application_name": "",
     "client_encoding": "UTF8",

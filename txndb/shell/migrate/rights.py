@@ -1,4 +1,4 @@
-"""Finds the memberships, settings and privileges of roles that the target lacks."""
+"""Finds the memberships and settings of roles that the target lacks."""
 
 from __future__ import annotations
 
@@ -6,19 +6,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from txndb.shell.migrate.database import Database
-from txndb.shell.migrate.display import counted
 
-MAINTAIN_SINCE: Final = 17
 _ROLES: Final = "SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_'"
 _MEMBERSHIPS: Final = """SELECT DISTINCT m.rolname, r.rolname
     FROM pg_auth_members JOIN pg_roles m ON m.oid = member JOIN pg_roles r ON r.oid = roleid ORDER BY 1, 2"""
 _SETTINGS: Final = """SELECT rolname, lower(split_part(setting, '=', 1))
     FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole, unnest(setconfig) setting
     WHERE setdatabase = 0 ORDER BY 1, 2"""
-_MAINTAINERS: Final = """SELECT coalesce(rolname, 'PUBLIC'), count(DISTINCT c.oid)
-    FROM pg_class c, aclexplode(relacl) LEFT JOIN pg_roles r ON r.oid = grantee
-    WHERE privilege_type = 'MAINTAIN' AND grantee <> relowner AND relkind IN ('r', 'p', 'm')
-    GROUP BY 1 ORDER BY 1"""
 
 
 def lost_rights(source: Database, target: Database) -> Iterator[str]:
@@ -32,6 +26,3 @@ def lost_rights(source: Database, target: Database) -> Iterator[str]:
     for role, name in source.rows(_SETTINGS):
         if role in roles and (role, name) not in settings:
             yield f"the setting of {name} for the role {role}"
-    if target.major_version < MAINTAIN_SINCE <= source.major_version:
-        for role, table_count in source.rows(_MAINTAINERS):
-            yield f"the privilege MAINTAIN of {role} on {counted(table_count, 'table')}"

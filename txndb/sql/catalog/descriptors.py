@@ -781,10 +781,16 @@ class CollationDesc(_InSchema, frozen=True, tag="collation"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     """No privilege applies to a collation, so this is empty."""
+    builtin_locale: str = ""
 
     @property
     def collation(self) -> Collation:
-        return Collation(id=self.id, locale=self.locale, deterministic=self.deterministic)
+        return Collation(
+            id=self.id,
+            locale=self.locale,
+            deterministic=self.deterministic,
+            builtin_locale=self.builtin_locale,
+        )
 
 
 PUBLISHED_ACTIONS: Final = ("insert", "update", "delete", "truncate")
@@ -821,6 +827,8 @@ class PublicationDesc(_InSchema, frozen=True, dict=True, tag="publication"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     """No privilege applies to a publication, so this is empty."""
+    sends_generated: bool = False
+    """The option `publish_generated_columns = stored`."""
 
     @cached_property
     def _members(self) -> dict[int, PublishedTable]:
@@ -914,11 +922,18 @@ class TablespaceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A membership in a role, stored in the member's descriptor."""
+    """A membership in a role, stored in the member's descriptor. Several grantors may each have granted it."""
 
     role_id: int
     grantor_id: int = ROOT_ROLE_ID
     admin: bool = False
+    inherit: bool | None = None
+    """The option INHERIT, or None if it follows the member's attribute of that name."""
+    may_set: bool = True
+    """The option SET: whether the member may SET ROLE to the role."""
+
+    def is_inherited_by(self, member: RoleDesc) -> bool:
+        return member.inherit if self.inherit is None else self.inherit
 
 
 class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
@@ -957,6 +972,15 @@ READ_ALL_DATA_ID: Final = 6181
 WRITE_ALL_DATA_ID: Final = 6182
 READ_ALL_STATS_ID: Final = 3375
 SIGNAL_BACKEND_ID: Final = 4200
+MAINTAIN_ID: Final = 6337
+_NEWER_ROLES: Final = (
+    plain_role(MAINTAIN_ID, "pg_maintain"),
+    plain_role(4550, "pg_use_reserved_connections"),
+    plain_role(6304, "pg_create_subscription"),
+    plain_role(6392, "pg_signal_autovacuum_worker"),
+)
+NEWER_ROLE_IDS: Final = frozenset(role.id for role in _NEWER_ROLES)
+"""The predefined roles that PostgreSQL 16 to 18 added."""
 BUILT_IN_ROLES: Final = {
     role.id: role
     for role in (
@@ -968,6 +992,7 @@ BUILT_IN_ROLES: Final = {
         plain_role(READ_ALL_STATS_ID, "pg_read_all_stats"),
         plain_role(3377, "pg_stat_scan_tables"),
         plain_role(SIGNAL_BACKEND_ID, "pg_signal_backend"),
+        *_NEWER_ROLES,
     )
 }
 """PostgreSQL's predefined roles by oid. They are not stored, and never change."""

@@ -115,8 +115,13 @@ def restriction_of(publication: PublicationDesc, relation: TableDesc) -> Publish
 
 
 def published_columns(publication: PublicationDesc, relation: TableDesc) -> tuple[ColumnDesc, ...]:
-    """Return the columns that are sent, which never include hidden and generated ones (rule X9)."""
+    """Return the columns that are sent, which by default leave out generated ones (rule X9)."""
     member = restriction_of(publication, relation)
     if member is not None and member.columns:
         return tuple(column for column in relation.columns if column.position in member.columns)
-    return tuple(column for column in relation.columns if not column.hidden and column.generated is None)
+    return tuple(
+        column
+        for column in relation.columns
+        if not (column.hidden or column.is_computed_on_read)
+        and (column.generated is None or publication.sends_generated)
+    )

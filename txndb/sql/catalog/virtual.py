@@ -6,6 +6,7 @@ and the session's state, and are not stored.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -146,6 +147,7 @@ class RunningTransaction(Protocol):
     @property
     def has_yielded(self) -> bool: ...
     def forbid_yield(self) -> None: ...
+    def add_table_event(self, table_id: int, event: Any) -> None: ...
     def export_snapshot(self, process_id: int) -> str: ...
 
 
@@ -430,7 +432,10 @@ class VirtualSchemas:
 
     def find_function(self, name: str, arg_count: int) -> CatalogFunction | None:
         """The catalog function of that name and number of arguments."""
-        return self._functions.get((name, arg_count))
+        found = self._functions.get((name, arg_count))
+        if found is None and (bare := self._functions.get((name, 0))) and bare.variadic:
+            return dataclasses.replace(bare, arg_types=(bare.variadic,) * arg_count, variadic=None)
+        return found
 
     def register(self, table: VirtualTable) -> None:
         for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):

@@ -26,7 +26,7 @@ from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import AclChecker
-from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
+from txndb.sql.catalog.acl.lists import DELETE, INSERT, MAINTAIN, SELECT, TRUNCATE, UPDATE
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.parse import ast
@@ -82,7 +82,10 @@ def _permitted_tables(
     st: BindContext, checker: AclChecker, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
 ) -> Iterator[TableDesc]:
     writing = UPDATE + DELETE + TRUNCATE
-    checker.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
+    suffices = {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}
+    if st.info.postgres.major >= 16:  # A privilege for one mode allows the weaker ones too.
+        suffices |= {"ACCESS SHARE": SELECT + INSERT + writing, "ROW SHARE": INSERT + writing}
+    checker.must_have(found, suffices.get(mode, writing) + MAINTAIN)
     if isinstance(found, TableDesc):
         yield from [found] if only else hierarchy_of(st.catalog, found)
         return

@@ -16,8 +16,9 @@ from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
+from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
+from txndb.sql.ddl.roles import must_manage
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, text_columns
@@ -88,7 +89,9 @@ async def show_setting(
     parameters = FunctionParameters(session.transactions)
     if node.name == "all":
         rows: list[tuple[Datum, ...]] = [
-            (one.name, parameters.show(key), describe_setting(one.name)) for key, one in SETTINGS.items()
+            (one.name, parameters.show(key), describe_setting(one.name))
+            for key, one in SETTINGS.items()
+            if one.is_listed_in(session.context.info.postgres.major)
         ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
     value = parameters.show(node.name)

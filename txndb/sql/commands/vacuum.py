@@ -9,6 +9,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
+from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.parameters import boolean
@@ -153,7 +154,7 @@ def _targets(
     may = info.acl_checker(catalog)
     allowed = []
     for table, names in found:
-        if may.owns(table) or may.acts_for(DATABASE_OWNER_ID):
+        if may.has(table, MAINTAIN) or may.acts_for(DATABASE_OWNER_ID):
             _check_columns(table, names)
             allowed.append((table, names))
         else:

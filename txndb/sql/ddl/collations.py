@@ -20,11 +20,20 @@ from txndb.sql.ddl.options import given_options, record
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sql.types import icu
-from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
+from txndb.sql.types.collations import (
+    BUILTIN_LOCALES,
+    DEFAULT,
+    INDETERMINATE,
+    Collation,
+    built_in,
+    icu_locale,
+)
 from txndb.sql.types.core import DEFINITIONS, NAME, SqlType, type_by_oid
 
 T = TypeVar("T", ColumnDesc, TypeDesc)
-_OPTIONS: Final = frozenset(("locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"))
+_OPTIONS: Final = frozenset(
+    ("locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version", "rules")
+)
 
 
 async def create_collation(c: DdlContext, node: CreateCollation) -> str:
@@ -33,26 +42,31 @@ async def create_collation(c: DdlContext, node: CreateCollation) -> str:
     schema_id = target_schema_id(c.catalog, c.info, node.name)
     name = node.name.name
     if node.source is None:
-        locale, deterministic = _defined(node)
+        source = _defined(node)
     elif (source := find_collation(c.statement(), node.source)).name == DEFAULT.name:
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, 'collation "default" cannot be copied')
-    else:
-        locale = source.locale
-        deterministic = source.deterministic
     if c.catalog.collation(c.info.database_id, name, schema_id) is not None:
         c.duplicate(SqlState.DUPLICATE_OBJECT, f'collation "{name}"', node.if_not_exists)
     else:
-        made = CollationDesc(await c.new_ids(1), c.info.database_id, schema_id, name, locale, deterministic)
+        made = CollationDesc(
+            await c.new_ids(1),
+            c.info.database_id,
+            schema_id,
+            name,
+            source.locale,
+            source.deterministic,
+            builtin_locale=source.builtin_locale,
+        )
         c.apply([c.owned(made)])
     return "CREATE COLLATION"
 
 
-def _defined(node: CreateCollation) -> tuple[str, bool]:
-    """Return the ICU locale that the options ask for, and whether the collation is deterministic."""
+def _defined(node: CreateCollation) -> Collation:
+    """Return the collation that the options ask for."""
     given = given_options(node.options, _OPTIONS)
     provider = given.get("provider", "libc").lower()
     deterministic = boolean(given.get("deterministic", "true"))
-    if provider not in ("icu", "libc"):
+    if provider not in ("icu", "libc", "builtin"):
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, f"unrecognized collation provider: {provider}")
     if deterministic is None:
         raise sql_error(SqlState.SYNTAX_ERROR, "deterministic requires a Boolean value")
@@ -60,16 +74,30 @@ def _defined(node: CreateCollation) -> tuple[str, bool]:
     if name is None:
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION,
-            f'parameter "{"locale" if provider == "icu" else "lc_collate"}" must be specified',
+            f'parameter "{"lc_collate" if provider == "libc" else "locale"}" must be specified',
         )
     if provider == "icu":
-        icu.collator(name or "und")
-        return name or "und", deterministic
+        return Collation(
+            locale=icu.with_rules(name or "und", given.get("rules")), deterministic=deterministic
+        )
+    if "rules" in given:
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION, "ICU rules cannot be specified unless locale provider is ICU"
+        )
     if not deterministic:
         raise FeatureNotSupportedError("nondeterministic collations not supported with this provider")
+    if provider == "builtin":
+        return Collation(builtin_locale=builtin_locale(name))
     if icu_locale(name) and built_in(name) is None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'could not create locale "{name}"')
-    return icu_locale(name), True
+    return Collation(locale=icu_locale(name))
+
+
+def builtin_locale(name: str) -> str:
+    """Return the usual spelling of a locale of the provider `builtin`, or raise 42809."""
+    if name not in BUILTIN_LOCALES:
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'invalid locale name "{name}" for builtin provider')
+    return BUILTIN_LOCALES[name]
 
 
 def own_collation(c: DdlContext, name: ast.Name) -> CollationDesc:
@@ -136,7 +164,9 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
         collation = domain.collation
     elif collation is None and type_.is_collatable and type_.oid != NAME.oid:
         collation = default
-    is_plain = collation is None or not (collation.locale or collation.id or default)
+    is_plain = collation is None or not (
+        collation.locale or collation.id or collation.builtin_locale or default
+    )
     if not is_plain:
         c.needs("columns with this collation", version=Since.COLLATIONS)
     field = "attcollation" if isinstance(desc, ColumnDesc) else "typcollation"

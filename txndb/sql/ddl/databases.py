@@ -13,22 +13,23 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.without_effect import warning
+from txndb.sql.ddl.acl.role_names import find_role
+from txndb.sql.ddl.collations import builtin_locale
 from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import given_options, record
-from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu
-from txndb.sql.types.collations import DEFAULT, icu_locale
+from txndb.sql.types.collations import DEFAULT, FULL_CASE_LOCALE, icu_locale
 from txndb.sql.types.encodings import find_encoding
 
 _ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
 _OPTIONS: Final = _ALTERABLE | words(
     """owner template encoding locale lc_collate lc_ctype icu_locale locale_provider collation_version tablespace oid
-    strategy"""
+    strategy builtin_locale icu_rules"""
 )
-_CHOICES: Final = {"strategy": ("wal_log", "file_copy"), "locale_provider": ("libc", "icu")}
+_CHOICES: Final = {"strategy": ("wal_log", "file_copy"), "locale_provider": ("libc", "icu", "builtin")}
 _CLIENT_ENCODINGS: Final = words("BIG5 GB18030 GBK JOHAB SHIFT_JIS_2004 SJIS UHC")
 _UTF8_NUMBER: Final = "6"
 
@@ -92,18 +93,23 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
             )
     is_icu = given.get("locale_provider", "").lower() == "icu"
     locale = given.get("icu_locale", given.get("locale") or "und") if is_icu else icu_locale(collate or "C")
-    if "icu_locale" in given and not is_icu:
+    if given.keys() & {"icu_locale", "icu_rules"} and not is_icu:
         raise sql_error(
             SqlState.INVALID_OBJECT_DEFINITION, "ICU locale cannot be specified unless locale provider is ICU"
         )
+    if name_in_builtin := _builtin_locale_of(given):
+        database = record(c, database, datlocprovider="b", daticulocale=name_in_builtin)
+        locale = ""
     if locale and not is_icu and (c.kv.version_in_use < Since.COLLATIONS or not icu.is_installed()):
         c.warn(warning("definitions", "locale", f'locale "{collate}"'))
     elif locale:
         c.needs("databases with an ICU locale", version=Since.COLLATIONS)
-        icu.collator(locale)
-        database = replace(database, collation=replace(DEFAULT, locale=locale))
+        with_rules = icu.with_rules(locale, given.get("icu_rules"))
+        database = replace(database, collation=replace(DEFAULT, locale=with_rules))
     if is_icu:
-        database = record(c, database, datlocprovider="i", daticulocale=locale)
+        database = record(
+            c, database, datlocprovider="i", daticulocale=locale, daticurules=given.get("icu_rules")
+        )
     if encoding.name == "UTF8":
         return record(c, database, datcollate=collate or None, datctype=ctype or None)
     if given.get("template") != "template0":
@@ -111,6 +117,25 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     c.warn(warning("definitions", "encoding", f"ENCODING {encoding.name}"))
     return database
+
+
+def _builtin_locale_of(given: dict[str, str]) -> str:
+    """Return a new database's locale if its provider is `builtin`, and otherwise an empty text."""
+    name = given.get("builtin_locale", given.get("locale"))
+    if given.get("locale_provider", "").lower() != "builtin":
+        if "builtin_locale" in given:
+            message = "BUILTIN_LOCALE cannot be specified unless locale provider is builtin"
+            raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message)
+        return ""
+    if name is None:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "LOCALE or BUILTIN_LOCALE must be specified")
+    if name == FULL_CASE_LOCALE:
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"{name} is not supported as the locale of a database",
+            hint="Use C.UTF-8, and COLLATE pg_unicode_fast where it is needed.",
+        )
+    return builtin_locale(name)
 
 
 def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import (
@@ -29,7 +30,8 @@ from txndb.sql.ddl import (
     types,
     views,
 )
-from txndb.sql.ddl.acl import grants, owned, policies
+from txndb.sql.ddl.acl import grants, memberships, owned, policies
+from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
 from txndb.sql.ddl.colocation import check_colocated_tables
@@ -120,7 +122,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ChangeStatistics, change_statistics),
     DdlStatement(CreateCollation, collations.create_collation),
     DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of(ObjectKind.COLLATION)),
-    DdlStatement(ast.Reindex, indexes.reindex, check=privileges.must_reindex),
+    DdlStatement(ast.Reindex, indexes.reindex, check=privileges.must_maintain),
     DdlStatement(
         ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of(ObjectKind.TABLE, "table")
     ),
@@ -162,7 +164,7 @@ STATEMENTS: Final = _by_syntax(
     ),
     DdlStatement(ast.CreateView, views.create_view, "CREATE VIEW"),
     DdlStatement(ast.CreateTableAs, views.create_table_as, "CREATE TABLE AS"),
-    DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=_owner_of(ObjectKind.TABLE)),
+    DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=privileges.must_maintain),
     DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
     DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
     DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of(ObjectKind.TYPE)),
@@ -177,7 +179,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(CreateRole, roles.create_role),
     DdlStatement(AlterRole, roles.alter_role),
     DdlStatement(DropRole, roles.drop_role),
-    DdlStatement(GrantRole, roles.grant_role),
+    DdlStatement(GrantRole, memberships.grant_role),
     DdlStatement(Grant, grants.grant),
     DdlStatement(DefaultPrivileges, grants.default_privileges),
     DdlStatement(ChangeOwned, owned.change_owned),
@@ -237,10 +239,10 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
     """
     if isinstance(node, ast.Reindex) and node.is_for_many_tables:
         return c.catalog.by_id(node.table_id)
-    if isinstance(node, ast.CreateIndex | ast.Reindex | ast.Refresh):
-        return must_own_named(
-            c.catalog, c.info, node.table if isinstance(node, ast.CreateIndex) else node.name
-        )
+    if isinstance(node, ast.CreateIndex):
+        return must_own_named(c.catalog, c.info, node.table)
+    if isinstance(node, ast.Reindex | ast.Refresh):
+        return must_own_named(c.catalog, c.info, node.name, or_have=MAINTAIN)
     return None
 
 
@@ -268,7 +270,7 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
             privileges.must_allow_results(context, before)
             await _update_dependents(context, before, node)
     if isinstance(node, ast.CreateSchema) and node.elements:
-        owner = roles.find_role(context, node.role or "")
+        owner = find_role(context, node.role or "")
         with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
     if context.cascaded:

@@ -22,7 +22,7 @@ from txndb.sql.ddl.definitions import bind_index_expression
 from txndb.sql.ddl.index_columns import add_index_column, bind_index_columns, computing
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.options import with_key_options, with_storage
-from txndb.sql.ddl.privileges import must_reindex
+from txndb.sql.ddl.privileges import must_maintain
 from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
@@ -224,7 +224,7 @@ def tables_to_reindex(c: DdlContext, node: ast.Reindex) -> list[int]:
         tables = [table for table in tables if table.schema_id == schema_id]
     elif node.name.name not in ("", c.info.database):
         raise FeatureNotSupportedError("can only reindex the currently open database")
-    must_reindex(c, node)
+    must_maintain(c, node)
     temporary = c.catalog.schema(c.info.temporary, c.info.database_id)
     return [
         table.id

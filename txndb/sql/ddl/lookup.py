@@ -39,12 +39,15 @@ def place_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> tuple[int, 
     return info.database_id, name.name, schema_id_of(catalog, info, name)
 
 
-def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relation | None:
-    """Return the named relation, or the named index's table, if any. Raise 42501 unless the user owns it."""
+def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name, or_have: str = "") -> Relation | None:
+    """Return the named relation, or the named index's table, if any.
+
+    Raise 42501 unless the user owns it, or has the privilege `or_have` on it.
+    """
     place = place_of(catalog, info, name)
     index = catalog.index(*place)
     found = index[0] if index is not None else catalog.relation(*place)
-    if found is not None:
+    if found is not None and not (or_have and info.acl_checker(catalog).has(found, or_have)):
         info.acl_checker(catalog).must_own(found, f"index {name.name}" if index else "")
     return found
 

@@ -7,11 +7,19 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from txndb.releases.versions import Since
-from txndb.sql.catalog.definitions import nodes_of
-from txndb.sql.catalog.dependencies import definitions_in
-from txndb.sql.catalog.descriptors import Descriptor, TableDesc, TypeDesc
+from txndb.sql.catalog.definitions import Node, nodes_of
+from txndb.sql.catalog.dependencies import definitions_in, referenced_roles
+from txndb.sql.catalog.descriptors import (
+    NEWER_ROLE_IDS,
+    Descriptor,
+    PublicationDesc,
+    RoleDesc,
+    TableDesc,
+    TypeDesc,
+)
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.types.collations import NEWER_COLLATIONS
 
 
 def check_newer_properties(c: DdlContext, before: Catalog) -> None:
@@ -43,10 +51,32 @@ def _newer_properties(stored: Descriptor) -> Iterator[str]:
             one.kind == "name" and one.fields[2:] for one in nodes_of(definition.tree)
         ):
             yield "definitions that read the system catalog of PostgreSQL 18"
+        if definition.tree and any(map(_names_newer_collation, nodes_of(definition.tree))):
+            yield "definitions with this collation"
+    for holder in (stored, *getattr(stored, "columns", ())):
+        if (collation := getattr(holder, "collation", None)) and collation.is_newer:
+            yield "objects with this collation"
+    if not NEWER_ROLE_IDS.isdisjoint(referenced_roles(stored)):
+        yield "grants that involve this predefined role"
+    if isinstance(stored, RoleDesc) and any(
+        one.inherit is not None or not one.may_set for one in stored.memberships
+    ):
+        yield "memberships with the options INHERIT or SET"
+    if ("datlocprovider", "b") in getattr(stored, "recorded", ()):
+        yield "databases with the locale provider builtin"
+    if isinstance(stored, PublicationDesc) and stored.sends_generated:
+        yield "publications of generated columns"
     if isinstance(stored, TypeDesc) and stored.not_null_constraint and stored.not_null_constraint.comment:
         yield "comments on NOT NULL constraints"
     if isinstance(stored, TableDesc):
         yield from _of_table(stored)
+
+
+def _names_newer_collation(part: Node) -> bool:
+    match part:
+        case Node(kind="collate", fields=(_, Node(kind="name", fields=(Node(fields=(*_, name)), *_)))):
+            return name in NEWER_COLLATIONS
+    return False
 
 
 def _of_table(table: TableDesc) -> Iterator[str]:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import user_collation
-from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
-from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, TypeDesc
+from txndb.sql.catalog.acl.lists import CREATE, MAINTAIN, USAGE, Owned
+from txndb.sql.catalog.descriptors import MAINTAIN_ID, Descriptor, FunctionDesc, SchemaDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
@@ -77,11 +77,12 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
         must_own_named(c.catalog, c.info, name)
 
 
-def must_reindex(c: DdlContext, node: ast.Reindex) -> None:
-    if node.kind == ObjectKind.DATABASE:
+def must_maintain(c: DdlContext, node: ast.Reindex | ast.Refresh) -> None:
+    """Raise 42501 unless the user may run REINDEX or REFRESH."""
+    if isinstance(node, ast.Refresh) or not node.is_for_many_tables:
+        must_own_named(c.catalog, c.info, node.name, or_have=MAINTAIN)
+    elif not c.acl_checker.acts_for(MAINTAIN_ID):
         must_own(c, node.kind, ast.Name((node.name.name or c.info.database,)))
-    else:
-        must_own(c, node.kind if node.is_for_many_tables else ObjectKind.TABLE, node.name)
 
 
 def owns_schema(c: DdlContext, schema_id: int) -> bool:

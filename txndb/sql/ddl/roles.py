@@ -1,4 +1,7 @@
-"""CREATE, ALTER and DROP ROLE, and role membership, by the rules of PostgreSQL 15.
+"""CREATE, ALTER and DROP ROLE.
+
+In a session that behaves as PostgreSQL 15, CREATEROLE allows managing every role but superusers. Since PostgreSQL 16,
+it also needs the option ADMIN on the role, which its creator gets.
 
 The role `root` cannot be renamed or lose SUPERUSER or LOGIN, because internal work runs as root, and so that
 administrators cannot lock themselves out.
@@ -17,15 +20,16 @@ from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
-    DATABASE_OWNER_ID,
     PUBLIC,
     ROOT_ROLE_ID,
     DatabaseDesc,
-    Membership,
     RoleDesc,
     TablespaceDesc,
     plain_role,
 )
+from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.ddl.acl.memberships import add_member, grant_role
+from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
@@ -33,30 +37,8 @@ from txndb.sql.types import lookup_type, parse_text
 _BY_SUPERUSERS: Final = ("superuser", "replication", "bypassrls")
 _MD5: Final = re.compile("md5[0-9a-f]{32}")
 ITERATIONS_MAX: Final = 1_000_000
-
-
-def find_role(c: DdlContext, name: str) -> RoleDesc:
-    """Return the role with this name, or raise 42704."""
-    own = {CURRENT_USER: c.info.role_id, SESSION_USER: c.info.session_role_id}.get(name)
-    found = c.catalog.role(name) if own is None else c.catalog.by_id(own)
-    if not isinstance(found, RoleDesc):
-        raise sql_error(
-            SqlState.UNDEFINED_OBJECT, f'role "{name if own is None else c.info.user}" does not exist'
-        )
-    return found
-
-
-def grantee_id(c: DdlContext, name: str) -> int:
-    return PUBLIC if name == "public" else find_role(c, name).id
-
-
-def must_not_be_reserved(name: str) -> None:
-    if name in (CURRENT_USER, SESSION_USER):
-        raise sql_error(
-            SqlState.RESERVED_NAME, "CURRENT_USER and SESSION_USER cannot be used as a role name here"
-        )
-    if name in ("public", "none") or name.startswith("pg_"):
-        raise sql_error(SqlState.RESERVED_NAME, f'role name "{name}" is reserved')
+COMPUTED_ITERATIONS_MAX: Final = 100_000
+"""More would block the node's event loop for too long."""
 
 
 def _must_be_free(c: DdlContext, name: str) -> None:
@@ -69,8 +51,26 @@ def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
     """Require CREATEROLE to manage a role, and superuser to manage a superuser."""
     if role.superuser:
         c.acl_checker.must_be_superuser(f"{verb} superusers")
-    if not c.acl_checker.has_attribute("createrole"):
+    needs_admin = role.id != PUBLIC and c.info.postgres.major >= 16
+    if not c.acl_checker.has_attribute("createrole") or (
+        needs_admin and not c.acl_checker.administers(role.id)
+    ):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied to {verb} role")
+
+
+def _must_hand_out(c: DdlContext, attribute: str, verb: str) -> None:
+    """Raise 42501 unless the user may give an attribute such as "replication" to a role, or take it away."""
+    if c.info.postgres.major < 16:
+        if attribute in _BY_SUPERUSERS:
+            c.acl_checker.must_be_superuser(f"{verb} roles with {attribute.upper()}")
+    elif not c.acl_checker.has_attribute(attribute):
+        message = f"permission denied to {verb} role"
+        detail = f"Only a role with {attribute.upper()} may set this attribute."
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message, detail=detail)
+
+
+def _setting(c: DdlContext, name: str) -> str:
+    return SETTINGS[name].default if c.info.parameters is None else c.info.parameters.show(name)
 
 
 def _verifier(c: DdlContext, password: str | None) -> str:
@@ -91,7 +91,14 @@ def _verifier(c: DdlContext, password: str | None) -> str:
     if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
         c.note("empty string is not a valid password, clearing password")
         return ""
-    return str(given or Verifier.of(password, c.env.random_bytes(SALT_BYTES)))
+    iterations = int(_setting(c, "scram_iterations"))
+    if given is None and iterations > COMPUTED_ITERATIONS_MAX:
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f"the server hashes a password with at most {COMPUTED_ITERATIONS_MAX} iterations",
+            hint="Lower scram_iterations, or let the client hash the password, as psql's \\password does.",
+        )
+    return str(given or Verifier.of(password, c.env.random_bytes(SALT_BYTES), iterations))
 
 
 def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> RoleDesc:
@@ -110,21 +117,35 @@ def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> Rol
 async def create_role(c: DdlContext, node: CreateRole) -> str:
     c.needs("roles", node.pos)
     options = {"login": node.login} | {option.name: option.value for option in node.options}
-    for name in _BY_SUPERUSERS:
+    for name in (*_BY_SUPERUSERS, "createdb"):
         if options.get(name):
-            c.acl_checker.must_be_superuser(f"create roles with {name.upper()}")
+            _must_hand_out(c, name, "create")
     must_manage(c, plain_role(0, node.name), "create")
     _must_be_free(c, node.name)
-    c.apply([_with_options(c, plain_role(await c.new_ids(1), node.name), options)])
+    role = _with_options(c, plain_role(await c.new_ids(1), node.name), options)
+    c.apply([role])
+    if not c.acl_checker.superuser:
+        _grant_to_creator(c, role)
     await _join(c, node.name, options)
     return "CREATE ROLE"
+
+
+def _grant_to_creator(c: DdlContext, role: RoleDesc) -> None:
+    if c.info.postgres.major >= 16:
+        options = {"admin": True, "inherit": False, "set": False}
+        add_member(c, role, find_role(c, CURRENT_USER), ROOT_ROLE_ID, options)
+    if wanted := _setting(c, "createrole_self_grant").lower().replace(",", " ").split():
+        options = {"inherit": "inherit" in wanted, "set": "set" in wanted}
+        add_member(c, role, find_role(c, CURRENT_USER), c.info.role_id, options)
 
 
 async def _join(c: DdlContext, name: str, options: dict[str, Any]) -> None:
     await grant_role(c, GrantRole(True, options.get("in", ()), (name,)))
     for key in ("admins", "members"):
         if key in options:
-            await grant_role(c, GrantRole(True, (name,), options[key], admin=key == "admins" or None))
+            await grant_role(
+                c, GrantRole(True, (name,), options[key], (("admin", True),) if key == "admins" else ())
+            )
 
 
 async def alter_role(c: DdlContext, node: AlterRole) -> str:
@@ -138,11 +159,15 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
                 SqlState.FEATURE_NOT_SUPPORTED, "the current user and the session user cannot be renamed"
             )
         _must_be_free(c, options["name"])
-    for name in _BY_SUPERUSERS:
-        if name in options or (name == "replication" and role.replication):
-            c.acl_checker.must_be_superuser(f"alter roles with {name.upper()}, or change that attribute")
+    for name in (*_BY_SUPERUSERS, "createdb"):
+        if name in options or (name == "replication" and role.replication and c.info.postgres.major < 16):
+            _must_hand_out(c, name, "alter")
     if role.id != c.info.role_id or set(options) - {"password"}:
         must_manage(c, role, "alter")
+    if options.get("inherit") not in (None, role.inherit) and c.info.postgres.major >= 16:
+        # The attribute is then only the default for later grants.
+        grants = tuple(replace(one, inherit=one.is_inherited_by(role)) for one in role.memberships)
+        role = replace(role, memberships=grants)
     made = _with_options(c, role, options)
     if role.id == ROOT_ROLE_ID and not (made.superuser and made.login and made.name == role.name):
         raise sql_error(
@@ -201,75 +226,3 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
         elif isinstance(other, DatabaseDesc):
             c.apply([replace(other, settings=tuple(one for one in other.settings if one.role_id != role.id))])
     c.apply([], [role.id])
-
-
-async def grant_role(c: DdlContext, node: GrantRole) -> str:
-    """Run GRANT or REVOKE of role membership."""
-    c.needs("changes of roles", node.pos)
-    grantor = find_role(c, CURRENT_USER if node.grantor is None else node.grantor)
-    for name in node.roles:
-        for member in node.members:
-            role = find_role(c, name)
-            found = find_role(c, member)
-            if role.superuser:
-                c.acl_checker.must_be_superuser("alter superusers")
-            if not (c.acl_checker.has_attribute("createrole") or c.acl_checker.administers(role.id)):
-                raise sql_error(
-                    SqlState.INSUFFICIENT_PRIVILEGE, f'must have admin option on role "{role.name}"'
-                )
-            if node.gives:
-                _check_membership_options(node, found)
-                _add_member(c, role, found, grantor, admin=node.admin)
-            else:
-                _remove_member(c, role, found, only_admin=bool(node.admin))
-    return node.tag or ("GRANT ROLE" if node.gives else "REVOKE ROLE")
-
-
-def _check_membership_options(node: GrantRole, member: RoleDesc) -> None:
-    """Accept the options of PostgreSQL 16 only if they describe what a membership does in PostgreSQL 15."""
-    if not node.may_set_role:
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            "a membership with SET FALSE is not supported",
-            hint="Every member of a role may SET ROLE to it.",
-        )
-    if node.inherits not in (None, member.inherit):
-        attribute = "INHERIT" if member.inherit else "NOINHERIT"
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED,
-            f"a membership with INHERIT {str(node.inherits).upper()} is not supported "
-            f'for role "{member.name}", which has the attribute {attribute}',
-            hint="A role inherits the privileges of all its roles, or of none.",
-        )
-
-
-def _add_member(
-    c: DdlContext, role: RoleDesc, member: RoleDesc, grantor: RoleDesc, *, admin: bool | None
-) -> None:
-    """If `admin` is None, an existing membership keeps its admin option."""
-    if grantor.id != c.info.role_id:
-        c.acl_checker.must_be_superuser("set grantor")
-    if role.id == DATABASE_OWNER_ID:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot have explicit members')
-    must_not_be_reserved(member.name)
-    if member.id in c.acl_checker.of(role.id).memberships:
-        raise sql_error(
-            SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
-        )
-    if any(one.role_id == role.id and admin in (None, one.admin) for one in member.memberships):
-        c.note(f'role "{member.name}" is already a member of role "{role.name}"')
-        return
-    others = (one for one in member.memberships if one.role_id != role.id)
-    c.apply([replace(member, memberships=(*others, Membership(role.id, grantor.id, bool(admin))))])
-
-
-def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, *, only_admin: bool) -> None:
-    must_not_be_reserved(member.name)
-    kept = {one.role_id: one for one in member.memberships}
-    old = kept.pop(role.id, None)
-    if old is None:
-        c.warn(f'role "{member.name}" is not a member of role "{role.name}"')
-        return
-    if only_admin:
-        kept[role.id] = replace(old, admin=False)
-    c.apply([replace(member, memberships=tuple(kept.values()))])

@@ -12,7 +12,7 @@ from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.types.core import ACLITEM, BOOL, array_of
 
 _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
-_ITEM: Final = re.compile(rf"{_NAME}=((?:[arwdDxtXUCTc]\*?)*)/{_NAME}")
+_ITEM: Final = re.compile(rf"{_NAME}=((?:[arwdDxtXUCTcm]\*?)*)/{_NAME}")
 
 
 def split_item(item: Datum) -> tuple[str, list[str], str]:

@@ -54,7 +54,7 @@ class Identity:
         role = catalog.role(value)
         if role is None:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'role "{value}" does not exist')
-        if key == ROLE and not acl_checker.of(self.session_user.id).is_member(role.id):
+        if key == ROLE and not acl_checker.of(self.session_user.id).may_set_role(role.id):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to set role "{value}"')
         if key == AUTHORIZATION and role.id != self.login.id and not acl_checker.of(self.login.id).superuser:
             raise sql_error(

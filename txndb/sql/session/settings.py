@@ -100,6 +100,11 @@ def _search_configuration(value: str) -> str:
     return f"pg_catalog.{name}"
 
 
+def _grant_options(value: str) -> str | None:
+    words = {word.strip().lower() for word in value.split(",")}
+    return value if not value.strip() or words <= {"inherit", "set"} else None
+
+
 def _rule_names(value: str) -> str | None:
     return value if set(value.replace(",", " ").split()) <= set(OPTIONAL_RULES) else None
 
@@ -107,6 +112,7 @@ def _rule_names(value: str) -> str | None:
 _LOCALES: Final = ("lc_messages", "lc_monetary", "lc_numeric", "lc_time")
 _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "client_encoding": _normalize_encoding,
+    "createrole_self_grant": _grant_options,
     "default_table_access_method": {"heap": "heap"}.get,
     "default_text_search_config": _search_configuration,
     # libpq hashes new passwords as this setting says, and only SCRAM verifiers are accepted.
@@ -125,7 +131,10 @@ _UNSUPPORTED: Final = (
     ("default_with_oids", "on"),
     ("transform_null_equals", "on"),
 )
-_REPORTED: Final = [parameter.name for parameter in SETTINGS.values() if "reported" in parameter.context]
+_REPORTED: Final = {
+    name: [one.name for one in SETTINGS.values() if {"reported", f"reported{version.major}"} & {*one.context}]
+    for name, version in POSTGRES_VERSIONS.items()
+}
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
 GUARDED: Final = (
@@ -200,6 +209,7 @@ class Settings:
         """The values that SET LOCAL replaced, which are restored at the end of the transaction."""
         self.reset_names: dict[str, StoredValue] = {}
         """Counts the custom names that only `replaced` has, because SET LOCAL has reset them."""
+        self._reported = _REPORTED[SETTINGS[COMPATIBILITY].default]
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
         """Raises unless the session may set a `GUARDED` parameter."""
 
@@ -220,6 +230,7 @@ class Settings:
         """Complete the defaults at login with those that `txndb.compatibility` selects, and return its version."""
         version = POSTGRES_VERSIONS[self.get(COMPATIBILITY)]
         self.defaults = version.defaults | self.defaults
+        self._reported = _REPORTED[self.get(COMPATIBILITY)]
         return version
 
     def show(self, name: str) -> str:
@@ -316,7 +327,7 @@ class Settings:
 
     def reported(self) -> dict[str, str]:
         """Return the parameters that are reported to the client, by display name."""
-        return {name: self.get(name) for name in _REPORTED}
+        return {name: self.get(name) for name in self._reported}
 
 
 def display_name(name: str) -> str:

@@ -20,7 +20,11 @@ from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:
     """Yield the schema and the name of each collation."""
-    yield from (("pg_catalog", one.name) for one in built_in_by_oid().values())
+    yield from (
+        ("pg_catalog", one.name)
+        for one in built_in_by_oid().values()
+        if view.postgres.major >= 18 or not one.is_newer
+    )
     yield from filter(
         None, (collation_name(view.catalog, one.id) for one in view.catalog.collations(view.info.database_id))
     )
@@ -28,16 +32,32 @@ def all_collations(view: View) -> Iterator[tuple[str, str]]:
 
 def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
     for one in built_in_by_oid().values():
-        yield _row(one) | {"collname": one.name, "collnamespace": PG_CATALOG_OID, "collowner": ROOT_ROLE_ID}
+        if postgres.major >= 18 or not one.is_newer:
+            yield _row(one, postgres) | {
+                "collname": one.name,
+                "collnamespace": PG_CATALOG_OID,
+                "collowner": ROOT_ROLE_ID,
+            }
 
 
 def pg_collation(view: View) -> Iterator[Row]:
     for own in view.catalog.collations(view.info.database_id):
-        row = _row(own.collation) | {"collversion": icu.collator(own.locale).version if own.locale else None}
+        row = _row(own.collation, view.postgres) | {
+            "collversion": icu.collator(own.locale).version if own.locale else None
+        }
         yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}
 
 
-def _row(one: Collation) -> dict[str, object]:
+def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
+    if one.builtin_locale and postgres.major >= 17:
+        return {
+            "oid": one.oid,
+            "collprovider": "b",
+            "collisdeterministic": True,
+            "collencoding": -1,
+            "colllocale": one.builtin_locale,
+        }
+    locale, _, rules = one.locale.partition(icu.RULES_MARK)
     is_default = one.name == DEFAULT.name
     system_locale = (
         None if one.locale or is_default else one.name if one.name in ("POSIX", "C.UTF-8") else "C"
@@ -49,7 +69,8 @@ def _row(one: Collation) -> dict[str, object]:
         "collencoding": -1,
         "collcollate": system_locale,
         "collctype": system_locale,
-        "colliculocale": one.locale or None,
+        "colliculocale": locale or None,
+        "collicurules": rules or None,
     }
 
 

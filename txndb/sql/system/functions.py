@@ -15,7 +15,7 @@ from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.printing import definition_sql, view_sql
-from txndb.sql.catalog.acl.lists import item_text
+from txndb.sql.catalog.acl.lists import MAINTAIN, item_text
 from txndb.sql.catalog.descriptors import (
     AclItem,
     IndexDesc,
@@ -325,8 +325,9 @@ _DEFAULT_PRIVILEGES: Final = {
 def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_PRIVILEGES:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"unrecognized object type abbreviation: {kind}")
+    maintain = MAINTAIN * (kind == "r" and context.info.postgres.major >= 17)
     return [
-        item_text(AclItem(who, owner, privileges), partial(_role_name, context))
+        item_text(AclItem(who, owner, privileges + maintain), partial(_role_name, context))
         for who, privileges in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)
         if privileges
     ]

@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
     PATTERN_CLASSES,
     PG_CATALOG_OID,
+    PUBLIC,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
     CheckDesc,
@@ -88,6 +89,8 @@ ACTION_NAMES: Final = {
 }
 _DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFERRED"}
 _KEY_TYPES: Final = {"PRIMARY KEY": "p", "UNIQUE": "u", "EXCLUDE": "x"}
+_AS_LIBC: Final = {"datlocprovider": "c", "daticulocale": None}
+"""How a database of the provider `builtin` looks to clients that do not know that provider."""
 _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
@@ -146,7 +149,8 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, D
 
 
 def _owned(view: View, found: Relation) -> dict[str, Datum]:
-    return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl)}
+    table_owner_id = PUBLIC if isinstance(found, SequenceDesc) else found.owner_id
+    return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl, table_owner_id)}
 
 
 def pg_class(view: View) -> Iterator[Row]:
@@ -875,6 +879,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "datcollate": "C",
             "datctype": "C",
             **recorded(database),
+            **(_AS_LIBC if view.postgres.major < 17 and ("datlocprovider", "b") in database.recorded else {}),
         }
 
 

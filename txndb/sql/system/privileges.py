@@ -25,6 +25,7 @@ from txndb.sql.catalog.acl.lists import (
     Owned,
     item_text,
     kind_of,
+    with_maintain,
 )
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
@@ -45,7 +46,9 @@ from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 
 _ASKED: Final = (
-    ALL | {"any_column": ALL["column"]} | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
+    ALL
+    | {"table": with_maintain("table"), "any_column": ALL["column"]}
+    | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
 """The privileges that can be tested for each kind of object."""
 _BUILT_IN_KINDS: Final = {
@@ -188,7 +191,7 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Datum) -> bool | N
 def _has_role(context: CatalogContext, *args: Datum) -> bool:
     may = _acl_checker(context, args, 2)
     role_id = _role_id(context, args[-2])
-    tests = {"MEMBER": may.is_member, "SET": may.is_member, "USAGE": may.acts_for}
+    tests = {"MEMBER": may.is_member, "SET": may.may_set_role, "USAGE": may.acts_for}
     return any(
         (may.administers if option else tests[word])(role_id)
         for word, option in _asked(args[-1], tests.__contains__)

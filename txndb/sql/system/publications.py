@@ -12,7 +12,13 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import PUBLISHED_ACTIONS, PublicationDesc, PublishedTable, TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.names import by_oid
-from txndb.sql.catalog.publications import identity_index, may_be_member, published_as, restriction_of
+from txndb.sql.catalog.publications import (
+    identity_index,
+    may_be_member,
+    published_as,
+    published_columns,
+    restriction_of,
+)
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
@@ -30,6 +36,7 @@ def pg_publication(view: View) -> Iterator[Row]:
             "pubname": publication.name,
             "pubowner": publication.owner_id,
             "puballtables": publication.all_tables,
+            "pubgencols": "s" if publication.sends_generated else "n",
             "pubviaroot": publication.via_root,
             **{f"pub{action}": action in publication.actions for action in PUBLISHED_ACTIONS},
         }
@@ -57,6 +64,8 @@ def pg_publication_tables(view: View) -> Iterator[Row]:
     for publication in view.catalog.publications(view.info.database_id):
         for table, member in _published_tables(view.catalog, publication):
             listed = [table.column_at(position).name for position in member.columns]
+            if view.postgres.major >= 16:
+                listed = [column.name for column in published_columns(publication, table)]
             yield {
                 "pubname": publication.name,
                 "schemaname": view.catalog.descriptors[table.schema_id].name,

@@ -5,23 +5,34 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
+from zlib import crc32
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.checker import role_name
-from txndb.sql.catalog.acl.lists import LETTERS, item_text
-from txndb.sql.catalog.descriptors import BUILT_IN_ROLES, PUBLIC, Acl, DatabaseDesc, RoleDesc
+from txndb.sql.catalog.acl.lists import LETTERS, as_shown, item_text
+from txndb.sql.catalog.descriptors import BUILT_IN_ROLES, NEWER_ROLE_IDS, PUBLIC, Acl, DatabaseDesc, RoleDesc
 from txndb.sql.system.relations import Row, View, handle
 
 _HIDDEN: Final = "********"
+_MEMBERSHIP_OIDS: Final = 1 << 31
 _KINDS: Final = {"table": "r", "sequence": "S", "function": "f", "type": "T", "schema": "n"}
 
 
-def acl_texts(view: View, acl: Acl | None) -> list[str] | None:
-    return None if acl is None else [item_text(item, partial(role_name, view.catalog)) for item in acl]
+def acl_texts(view: View, acl: Acl | None, table_owner_id: int = PUBLIC) -> list[str] | None:
+    if acl is None:
+        return None
+    shown = as_shown(acl, view.postgres.major, table_owner_id)
+    return [item_text(item, partial(role_name, view.catalog)) for item in shown]
 
 
 def all_roles(view: View) -> list[RoleDesc]:
-    return [*BUILT_IN_ROLES.values(), *view.catalog.roles()]
+    """Return the roles. A predefined role of a later version is listed only once an object mentions it."""
+    predefined = [
+        role
+        for role in BUILT_IN_ROLES.values()
+        if view.postgres.major >= 18 or role.id not in NEWER_ROLE_IDS or view.catalog.dependents(role.id)
+    ]
+    return [*predefined, *view.catalog.roles()]
 
 
 def _settings(role: RoleDesc) -> list[str] | None:
@@ -73,12 +84,19 @@ def pg_user(view: View) -> Iterator[Row]:
 
 def pg_auth_members(view: View) -> Iterator[Row]:
     for role in all_roles(view):
-        for one in role.memberships:
+        grants = role.memberships
+        if view.postgres.major < 16:  # It has one row for all grantors.
+            strongest = {one.role_id: one for one in sorted(grants, key=lambda one: one.admin)}
+            grants = tuple(one for one in grants if strongest[one.role_id] is one)
+        for one in grants:
             yield {
+                "oid": _MEMBERSHIP_OIDS | crc32(f"{one.role_id} {role.id} {one.grantor_id}".encode()),
                 "roleid": one.role_id,
                 "member": role.id,
                 "grantor": one.grantor_id,
                 "admin_option": one.admin,
+                "inherit_option": one.is_inherited_by(role),
+                "set_option": one.may_set,
             }
 
 
@@ -99,7 +117,9 @@ def pg_default_acl(view: View) -> Iterator[Row]:
             "defaclrole": one.role_id,
             "defaclnamespace": one.schema_id,
             "defaclobjtype": _KINDS[one.kind],
-            "defaclacl": acl_texts(view, one.acl),
+            "defaclacl": acl_texts(
+                view, one.acl, one.role_id if (one.kind, one.schema_id) == ("table", 0) else PUBLIC
+            ),
         }
 
 

@@ -20,6 +20,16 @@ from txndb.sql.types import icu
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""
+NEWER_COLLATIONS: Final = {"pg_c_utf8": 811, "pg_unicode_fast": 6448, "unicode": 963}
+"""The oids of the collations that PostgreSQL 16 to 18 added."""
+FULL_CASE_LOCALE: Final = "PG_UNICODE_FAST"
+BUILTIN_LOCALES: Final = {
+    "C": "C",
+    "C.UTF-8": "C.UTF-8",
+    "C.UTF8": "C.UTF-8",
+    FULL_CASE_LOCALE: FULL_CASE_LOCALE,
+}
+"""The locales of the provider `builtin`, by their spellings. All order text by code point."""
 _ICU_OIDS: Final = 1 << 31
 """An ICU collation's oid is this base plus a hash of its name, so it does not depend on ICU's version."""
 _SYSTEM_LOCALE: Final = re.compile(r"([a-z]{2,3}_[A-Z]{2})(\.(utf8|UTF-8))?")
@@ -36,10 +46,18 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether two texts are equal only if their bytes are equal."""
     explicit: bool = False
     """Whether the collation comes from an explicit COLLATE clause, and so takes priority over implicit ones."""
+    builtin_locale: str = ""
+    """The locale, if the provider is `builtin`."""
+
+    @property
+    def is_newer(self) -> bool:
+        """Whether the collation needs something that came with PostgreSQL 16 to 18."""
+        return bool(self.builtin_locale) or self.name in NEWER_COLLATIONS or icu.RULES_MARK in self.locale
 
     @property
     def oid(self) -> int:
-        return self.id or CODE_POINT_COLLATIONS.get(self.name) or _ICU_OIDS + crc32(self.name.encode()) // 2
+        fixed = CODE_POINT_COLLATIONS.get(self.name) or NEWER_COLLATIONS.get(self.name)
+        return self.id or fixed or _ICU_OIDS + crc32(self.name.encode()) // 2
 
     @property
     def ordering(self) -> tuple[str, bool] | None:
@@ -76,6 +94,10 @@ def built_in(name: str) -> Collation | None:
     """Return the collation of pg_catalog that has this name."""
     if name in CODE_POINT_COLLATIONS:
         return Collation(name)
+    if name == "unicode":
+        return Collation(name, locale="und") if icu.is_installed() else None
+    if name in NEWER_COLLATIONS:
+        return Collation(name, builtin_locale="C.UTF-8" if name == "pg_c_utf8" else FULL_CASE_LOCALE)
     locale = icu_locale(name) if _SYSTEM_LOCALE.fullmatch(name) else name.removesuffix("-x-icu")
     if locale == name:
         return None
@@ -91,7 +113,10 @@ def built_in_by_oid() -> dict[int, Collation]:
         for locale in sorted(icu.locales())
         for suffix in ("", ".utf8", ".UTF-8")
     ]
-    return {one.oid: one for one in filter(None, map(built_in, (*CODE_POINT_COLLATIONS, *names)))}
+    return {
+        one.oid: one
+        for one in filter(None, map(built_in, (*CODE_POINT_COLLATIONS, *NEWER_COLLATIONS, *names)))
+    }
 
 
 def derived(collations: Iterable[Collation | None]) -> Collation | None:

@@ -21,10 +21,16 @@ _SEQUENCES: Final = (
 """A sample text for `Collator.fingerprint`, made of character sequences that some collations sort as a unit."""
 _POINTER: Final = ctypes.c_void_p
 _INT: Final = ctypes.c_int32
+RULES_MARK: Final = "\0"
+"""Separates a locale's name from the rules that are added to it. Wherever a locale is kept, it may have such rules."""
+RULES_CHARS_MAX: Final = 10_000
+_DEFAULT: Final = -1
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
     "u_getVersion": (None, ctypes.c_char_p),
     "ucol_open": (_POINTER, ctypes.c_char_p, ctypes.POINTER(_INT)),
     "ucol_close": (None, _POINTER),
+    "ucol_getRules": (_POINTER, _POINTER, ctypes.POINTER(_INT)),
+    "ucol_openRules": (_POINTER, ctypes.c_char_p, _INT, _INT, _INT, _POINTER, ctypes.POINTER(_INT)),
     "ucol_getSortKey": (_INT, _POINTER, ctypes.c_char_p, _INT, ctypes.c_char_p, _INT),
     "ucol_getVersion": (None, _POINTER, ctypes.c_char_p),
     "uloc_countAvailable": (_INT,),
@@ -74,6 +80,31 @@ def library_fingerprint() -> str:
     return collator("und").fingerprint if is_installed() else "no ICU library"
 
 
+def _with_rules(plain: int, rules: str) -> int:
+    """Close a collator, and return one that has these rules after its own."""
+    icu = _functions()
+    length, status = _INT(0), _INT(0)
+    own_rules = icu["ucol_getRules"](plain, ctypes.byref(length))
+    units = ctypes.string_at(own_rules, 2 * length.value) + rules.encode("utf-16")[2:]
+    icu["ucol_close"](plain)
+    handle: int = icu["ucol_openRules"](
+        units, len(units) // 2, _DEFAULT, _DEFAULT, None, ctypes.byref(status)
+    )
+    if status.value > 0:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'could not open collator with rules "{rules}"')
+    return handle
+
+
+def with_rules(locale: str, rules: str | None) -> str:
+    """Return the text that stands for a locale with additional rules, after checking that ICU accepts both."""
+    if rules and len(rules) > RULES_CHARS_MAX:
+        message = f"the rules of a collation can have at most {RULES_CHARS_MAX} characters"
+        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, message)
+    whole = locale + RULES_MARK + rules if rules else locale
+    collator(whole)
+    return whole
+
+
 class Collator:
     """Computes ICU sort keys for one locale. Keys of two collators are comparable only if their `fingerprint`s are
     equal.
@@ -86,11 +117,14 @@ class Collator:
                 hint="Install the system's package of libicu, and start the node again.",
             )
         status = _INT(0)
+        locale, _, rules = locale.partition(RULES_MARK)
         self._handle = icu["ucol_open"](locale.encode(), ctypes.byref(status))
         if status.value > 0:
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE, f'could not open collator for locale "{locale}"'
             )
+        if rules:
+            self._handle = _with_rules(self._handle, rules)
         weakref.finalize(self, icu["ucol_close"], self._handle).atexit = False
         self._get_key = icu["ucol_getSortKey"]
         self.version = _read_version("ucol_getVersion", self._handle)

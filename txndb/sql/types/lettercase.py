@@ -1,10 +1,12 @@
-"""Case conversion that maps each character to exactly one character, so ß stays ß and a text keeps its length."""
+"""Case conversion. Apart from `FULL_MAPPINGS`, it maps each character to exactly one, so that ß stays ß."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
+from typing import Final
 
-from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined
+from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined, paced
 
 
 def lower(value: str) -> str:
@@ -55,3 +57,17 @@ def _capitalized(value: str) -> Iterator[str]:
     for character in value:
         yield _single(character, character.lower() if inside else character.upper())
         inside = character.isalnum()
+
+
+def _full_initcap(value: str) -> str:
+    return joined("", (word.capitalize() for word in paced(_WORDS.split(value))))
+
+
+_WORDS: Final = re.compile(r"([\W_]+)")
+FULL_MAPPINGS: Final[dict[str, Callable[[str], str]]] = {
+    "lower": str.lower,
+    "upper": str.upper,
+    "casefold": str.casefold,
+    "initcap": _full_initcap,
+}
+"""The functions of the locale PG_UNICODE_FAST, in which ß becomes SS."""

@@ -9,7 +9,9 @@ which serves equality under every default collation.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,6 +23,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions.definition import Function
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import (
     Aggregate,
@@ -35,15 +38,19 @@ from txndb.sql.plan.expr import (
     Subscript,
     WindowCall,
 )
+from txndb.sql.types import lettercase
 from txndb.sql.types.collations import (
     CODE_POINT_COLLATIONS,
     DEFAULT,
+    FULL_CASE_LOCALE,
     INDETERMINATE,
+    NEWER_COLLATIONS,
     Collation,
     built_in,
     derived,
 )
-from txndb.sql.types.core import NAME, UNKNOWN, SqlType
+from txndb.sql.types.core import BPCHAR, NAME, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.text import collated_search
 
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
 _SEARCHES: Final = frozenset(
@@ -68,7 +75,10 @@ def find_collation(st: BindContext, name: ast.Name, position: int = 0) -> Collat
     if name.schema in (None, "pg_catalog") and not name.oid:
         if name.name == DEFAULT.name:
             return st.collation or DEFAULT
-        if (found := built_in(name.name)) is not None:
+        # Earlier releases let a user's collation have such a name. A name in a stored definition has no position.
+        may_be_hidden = name.name in NEWER_COLLATIONS and name.pos and st.info.postgres.major < 16
+        is_hidden = may_be_hidden and name.schema is None and user_collation(st, name) is not None
+        if not is_hidden and (found := built_in(name.name)) is not None:
             return found
     if (own := user_collation(st, name)) is None:
         raise sql_error(
@@ -202,3 +212,22 @@ def check_search(name: str, args: Sequence[Expr]) -> None:
         raise FeatureNotSupportedError(
             "nondeterministic collations are not supported for pattern matching or substring searches"
         )
+
+
+def for_collation(found: Function, args: Sequence[Expr]) -> Function:
+    """Return the variant of a text function or operator that the collation of its arguments needs.
+
+    A variant has another name, so that nothing which knows the usual function by its name takes it for that.
+    """
+    if found.name in lettercase.FULL_MAPPINGS and found.result.oid == TEXT.oid and found.args[0] == TEXT.oid:
+        if (args[0].type.collation or DEFAULT).builtin_locale == FULL_CASE_LOCALE:
+            return dataclasses.replace(
+                found, name=f"full {found.name}", fn=lettercase.FULL_MAPPINGS[found.name], source=None
+            )
+    elif found.name in collated_search.FUNCTIONS and found.args[0] in (TEXT.oid, BPCHAR.oid):
+        collation = derived(_collations_in(args)) or DEFAULT
+        if not collation.deterministic:
+            search = partial(collated_search.FUNCTIONS[found.name], collation.locale)
+            return dataclasses.replace(found, name=f"collated {found.name}", fn=search, source=None)
+    check_search(found.name, args)
+    return found

@@ -19,6 +19,7 @@ from txndb.sql.binder.scalar.collations import (
     check_search,
     collated,
     declared_collation,
+    for_collation,
     input_collation,
     under_collation,
     with_derived_collation,
@@ -141,7 +142,7 @@ def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> 
 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
-    check_search(found.name, args)
+    found = for_collation(found, args)
     return Call(
         found.result,
         found.name,

@@ -6,7 +6,7 @@ invalidates the plans and transactions that rely on it. A dropped role has no pr
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import cached_property
 from typing import Final, TypeVar
 
@@ -14,9 +14,10 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.acl.lists import ALL, SELECT, Owned, acl_of, kind_of, noun
+from txndb.sql.catalog.acl.lists import MAINTAIN, SELECT, Owned, acl_of, kind_of, noun, with_maintain
 from txndb.sql.catalog.descriptors import (
     DATABASE_OWNER_ID,
+    MAINTAIN_ID,
     PUBLIC,
     PUBLIC_SCHEMA_ID,
     READ_ALL_DATA_ID,
@@ -25,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     WRITE_ALL_DATA_ID,
     Acl,
     DatabaseDesc,
+    Membership,
     RoleDesc,
     TableDesc,
     ViewDesc,
@@ -35,6 +37,7 @@ T = TypeVar("T", bound=Owned)
 _ON_ALL: Final = {
     READ_ALL_DATA_ID: {"table": "r", "sequence": "r", "schema": "U"},
     WRITE_ALL_DATA_ID: {"table": "awd", "sequence": "w", "schema": "U"},
+    MAINTAIN_ID: {"table": MAINTAIN},
 }
 
 
@@ -76,7 +79,7 @@ class AclChecker:
 
     # --- roles
 
-    def _reached(self, *, inheriting: bool) -> dict[int, RoleDesc]:
+    def _reached(self, follows: Callable[[Membership, RoleDesc], bool]) -> dict[int, RoleDesc]:
         owner_id = getattr(self.catalog.role_or_database(self.database_id), "owner_id", None)
         found: dict[int, RoleDesc] = {}
         queue = [self.role_id]
@@ -84,27 +87,30 @@ class AclChecker:
             role = self.catalog.role_or_database(role_id)
             if isinstance(role, RoleDesc) and role_id not in found:
                 found[role_id] = role
-                if role.inherit or not inheriting:
-                    queue += [membership.role_id for membership in role.memberships]
-                    queue += [DATABASE_OWNER_ID] * (role_id == owner_id)
+                implicit = (Membership(DATABASE_OWNER_ID),) if role_id == owner_id else ()
+                queue += [one.role_id for one in (*role.memberships, *implicit) if follows(one, role)]
         return found
 
     @cached_property
     def memberships(self) -> dict[int, RoleDesc]:
         """The role itself and all roles that it is a direct or indirect member of."""
-        return self._reached(inheriting=False)
+        return self._reached(lambda membership, member: True)
 
     @cached_property
     def grantees(self) -> list[int]:
         """The roles whose privileges this role has without SET ROLE, nearest first."""
-        found = self._reached(inheriting=True)
+        found = self._reached(Membership.is_inherited_by)
         return [*found, PUBLIC] if found or self.role_id == PUBLIC else []
 
     def is_member(self, role_id: int) -> bool:
         return self.superuser or role_id in self.memberships
 
+    def may_set_role(self, role_id: int) -> bool:
+        return self.superuser or role_id in self._reached(lambda membership, member: membership.may_set)
+
     def must_be_member(self, role: RoleDesc) -> None:
-        if not self.is_member(role.id):
+        """Raise 42501 unless this role may SET ROLE to the other, which it needs in order to give it an object."""
+        if not self.may_set_role(role.id):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'must be member of role "{role.name}"')
 
     def acts_for(self, role_id: int) -> bool:
@@ -157,10 +163,11 @@ class AclChecker:
         """Return the role's privilege letters, or grant options, on a whole object."""
         kind = kind_of(found)
         if self.superuser or (options and self.owns(found)):
-            return ALL[kind]
+            return with_maintain(kind)
         held = self.given(acl_of(as_in(self.catalog, self.database_id, found)), options=options)
         if options:
             return held
+        held += MAINTAIN * (kind == "table" and self.owns(found))
         return held + "".join(on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self.grantees)
 
     def has(self, found: Owned, any_of: str) -> bool:

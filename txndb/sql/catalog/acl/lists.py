@@ -5,6 +5,8 @@ Invariants:
 1. An ACL has at most one item per grantee and grantor, no empty item, and letters in the order of `LETTERS`.
 
 2. An object's owner always has all grant options, even though no ACL item records them.
+
+3. A table's owner always has MAINTAIN, which its ACL item need not record. `ALL` leaves this privilege out.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ Owned = SchemaObject | SchemaDesc | DatabaseDesc | TablespaceDesc
 
 INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
 EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")
+MAINTAIN: Final = "m"
 WORDS: Final = {
     INSERT: "INSERT",
     SELECT: "SELECT",
@@ -48,10 +51,30 @@ WORDS: Final = {
     CREATE: "CREATE",
     TEMPORARY: "TEMPORARY",
     CONNECT: "CONNECT",
+    MAINTAIN: "MAINTAIN",
 }
 LETTERS: Final = {word: letter for letter, word in WORDS.items()} | {"TEMP": TEMPORARY}
 _KINDS: Final = {one.KIND.name: one.KIND for one in get_args(Owned)}
 ALL: Final[dict[str, str]] = {name: kind.privileges for name, kind in _KINDS.items()} | {"column": "arwx"}
+
+
+def with_maintain(kind: str) -> str:
+    """Return all privileges of a kind of object, as PostgreSQL has them since version 17."""
+    return ALL[kind] + MAINTAIN * (kind == "table")
+
+
+def as_shown(acl: Acl, postgres_major: int, table_owner_id: int = PUBLIC) -> Acl:
+    """Return an ACL as a version of PostgreSQL shows it. `table_owner_id` is given if it is the ACL of a table."""
+    if postgres_major < 17:
+        return merged(
+            AclItem(i.grantee_id, i.grantor_id, ordered(i.privileges, MAINTAIN), ordered(i.options, MAINTAIN))
+            for i in acl
+        )
+    own = (table_owner_id, table_owner_id)
+    return merged(
+        replace(i, privileges=i.privileges + MAINTAIN) if (i.grantee_id, i.grantor_id) == own else i
+        for i in acl
+    )
 
 
 def kind_of(found: Owned) -> str:

@@ -17,8 +17,18 @@ from txndb.sql.parse.ast.replication import AlterSubscription, SubscriptionActio
 from txndb.sql.types.lsn import parse_lsn
 from txndb.sql.types.representations import NAME_BYTES_MAX
 
-_UNSUPPORTED: Final = ("binary", "streaming", "two_phase")
-SETTABLE: Final = ("slot_name", "disable_on_error", "synchronous_commit", "binary", "streaming")
+_UNSUPPORTED: Final = ("binary", "streaming", "two_phase", "failover")
+SETTABLE: Final = (
+    "slot_name",
+    "disable_on_error",
+    "synchronous_commit",
+    "binary",
+    "streaming",
+    "origin",
+    "failover",
+    "password_required",
+    "run_as_owner",
+)
 OF_CREATE: Final = (*SETTABLE, "connect", "enabled", "create_slot", "copy_data", "two_phase")
 _SLOT_NAME: Final = re.compile("[a-z0-9_]+")
 
@@ -33,8 +43,16 @@ class Options:
         given_options(given, frozenset(known))
         self.values = {option.name: option.value for option in given}
         for name in _UNSUPPORTED:
+            if self.values.get(name) == "parallel" and name == "streaming":
+                continue
             if self.flag(name, default=False):
                 raise FeatureNotSupportedError(f"the subscription option {name} is not supported")
+        for name in ("password_required", "run_as_owner"):
+            self.flag(name, default=True)
+        if (origin := self.text("origin", "any").lower()) == "none":
+            raise FeatureNotSupportedError("a subscription supports only origin = any")
+        if origin != "any":
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized origin value: "{origin}"')
         if not boolean(self.text("synchronous_commit", "on")):
             raise FeatureNotSupportedError(
                 "a subscription supports only synchronous_commit = on", hint="Every commit is durable."

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, cast
+from typing import cast
 
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.checker import as_in, denied
 from txndb.sql.catalog.acl.lists import (
     ALL,
     LETTERS,
+    MAINTAIN,
     WORDS,
     Owned,
     acl_of,
@@ -22,6 +24,7 @@ from txndb.sql.catalog.acl.lists import (
     merged,
     ordered,
     revoked,
+    with_maintain,
 )
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
@@ -36,18 +39,14 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     undefined_column,
 )
-from txndb.sql.catalog.without_effect import warning
+from txndb.sql.ddl.acl.role_names import find_role, grantee_id
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.owners import store_acls
-from txndb.sql.ddl.roles import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
 from txndb.sql.parse.ast.kinds import ObjectKind
-
-_MAINTAIN: Final = "maintain"
-"""This privilege of PostgreSQL 17 is accepted without effect, so that a dump keeps the others of its statement."""
 
 
 def _kind(node: Grant) -> str:
@@ -56,17 +55,13 @@ def _kind(node: Grant) -> str:
     )
 
 
-def _letters(privilege: Privilege, kind: str, also: str = "") -> str:
+def _letters(c: DdlContext, node: Grant, privilege: Privilege, kind: str, also: str = "") -> str:
     if privilege.word == "all":
-        return ALL[kind]
-    if privilege.word == _MAINTAIN:
-        if kind != "table":
-            raise sql_error(SqlState.INVALID_GRANT_OPERATION, f"invalid privilege type MAINTAIN for {kind}")
-        return ""
+        return ALL[kind] if node.gives and c.info.postgres.major < 17 else with_maintain(kind)
     letter = LETTERS.get(privilege.word.upper())
     if letter is None:
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized privilege type "{privilege.word}"')
-    if letter not in ALL[kind] + also:
+    if letter not in with_maintain(kind) + also:
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f"invalid privilege type {WORDS[letter]} for {kind}"
         )
@@ -131,14 +126,22 @@ class _AclChange:
         self._grantees = [grantee_id(c, name) for name in node.roles]
         if node.gives and node.option and PUBLIC in self._grantees:
             raise sql_error(SqlState.INVALID_GRANT_OPERATION, "grant options can only be granted to roles")
-        if node.gives and any(privilege.word == _MAINTAIN for privilege in node.privileges):
-            c.warn(warning("definitions", "maintain", "MAINTAIN"))
+        self._can_store_maintain = c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS
+        if (
+            node.gives
+            and not self._can_store_maintain
+            and any(one.word == "maintain" for one in node.privileges)
+        ):
+            c.warn("MAINTAIN has no effect before all members of the cluster run this release")
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
         """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""
         node = self._node
         options = grant_options(self._c, owner_id)
+        asked = letters
         for grantee in self._grantees:
+            skips_maintain = node.gives and (grantee == owner_id or not self._can_store_maintain)
+            letters = ordered(asked, without=MAINTAIN * skips_maintain)
             if not node.gives:
                 taken = AclItem(grantee, grantor_id, "" if node.option else letters, letters)
                 acl = revoked(acl, taken, options, cascade=node.cascade)
@@ -187,9 +190,13 @@ class _AclChange:
         kind = kind_of(found)
         privileges = self._node.privileges
         asked = ordered(
-            "".join(_letters(one, kind, ALL[_kind(self._node)]) for one in privileges if not one.columns)
+            "".join(
+                _letters(self._c, self._node, one, kind, with_maintain(_kind(self._node)))
+                for one in privileges
+                if not one.columns
+            )
         )
-        whole = ordered(set(asked) & set(ALL[kind]))
+        whole = ordered(set(asked) & set(with_maintain(kind)))
         if whole != asked and isinstance(found, SequenceDesc):
             self._c.warn(
                 f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges',
@@ -212,7 +219,7 @@ class _AclChange:
             for name in privilege.columns:
                 if name not in asked:
                     raise undefined_column(found.name, name)
-                asked[name] = ordered(asked[name] + _letters(privilege, "column"))
+                asked[name] = ordered(asked[name] + _letters(self._c, self._node, privilege, "column"))
         columns = tuple(
             replace(one, acl=self._limit_to_grantable(found, one.acl, asked[one.name], above))
             if asked.get(one.name)
@@ -256,9 +263,10 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, "default privileges on schemas cannot be set IN SCHEMA"
         )
-    letters = "".join(_letters(one, kind) for one in node.change.privileges)
+    letters = "".join(_letters(c, node.change, one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
-        c.acl_checker.must_be_member(role)
+        if not c.acl_checker.acts_for(role.id):
+            c.acl_checker.must_be_member(role)
         for schema_id in [c.find_schema(name).id for name in node.schemas] or [0]:
             key = role.id, schema_id, kind
             old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)

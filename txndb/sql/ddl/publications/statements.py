@@ -119,6 +119,13 @@ def _with_options(publication: PublicationDesc, options: Sequence[ast.StoragePar
             publication = replace(publication, actions=_parse_actions(option.value))
         elif option.name == "publish_via_partition_root":
             publication = replace(publication, via_root=_parse_boolean(option))
+        elif option.name == "publish_generated_columns":
+            if (value := (option.value or "").lower()) not in ("none", "stored"):
+                message = f'invalid value for publication parameter "{option.name}": "{option.value or ""}"'
+                raise sql_error(
+                    SqlState.SYNTAX_ERROR, message, detail='Valid values are "none" and "stored".'
+                )
+            publication = replace(publication, sends_generated=value == "stored")
         else:
             raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized publication parameter: "{option.name}"')
     return publication

@@ -120,17 +120,8 @@ def grant_role(
     options: list[RoleOption] | None,
     by: str | None,
 ) -> GrantRole:
-    given = {option.name: option.value for option in options or ()}
-    return GrantRole(
-        True,
-        _role_names(roles),
-        tuple(members),
-        admin=given.get("admin"),
-        inherits=given.get("inherit"),
-        may_set_role=given.get("set", True),
-        grantor=by,
-        pos=pos,
-    )
+    given = tuple((option.name, option.value) for option in options or ())
+    return GrantRole(True, _role_names(roles), tuple(members), given, grantor=by, pos=pos)
 
 
 def membership_option(ctx: ParseContext, pos: int, name: str, value: bool) -> RoleOption:
@@ -140,9 +131,20 @@ def membership_option(ctx: ParseContext, pos: int, name: str, value: bool) -> Ro
 
 
 def revoke_role(
-    ctx: ParseContext, pos: int, admin: Token | None, roles: list[Privilege], members: list[str], *_: object
+    ctx: ParseContext,
+    pos: int,
+    option: Token | None,
+    roles: list[Privilege],
+    members: list[str],
+    by: str | None,
+    cascade: bool | None,
 ) -> GrantRole:
-    return GrantRole(False, _role_names(roles), tuple(members), admin is not None, pos=pos)
+    given = (
+        ()
+        if option is None
+        else ((membership_option(ctx, option.start + 1, option.value, False).name, False),)
+    )
+    return GrantRole(False, _role_names(roles), tuple(members), given, bool(cascade), by, pos=pos)
 
 
 def set_role(

@@ -46,17 +46,16 @@ class DropRole(ast.Statement, frozen=True, eq=False):
 
 
 class GrantRole(ast.Statement, frozen=True, eq=False):
-    """GRANT or REVOKE of role membership. `admin` stands for WITH ADMIN or ADMIN OPTION FOR.
+    """GRANT or REVOKE of role membership.
 
-    `admin` and `inherits` are None for a GRANT that does not mention them.
+    `options` holds those of "admin", "inherit" and "set" that a GRANT mentions. REVOKE … OPTION FOR has one, as False.
     """
 
     gives: bool
     roles: tuple[str, ...]
     members: tuple[str, ...]
-    admin: bool | None = None
-    inherits: bool | None = None
-    may_set_role: bool = True
+    options: tuple[tuple[str, bool], ...] = ()
+    cascade: bool = False
     grantor: str | None = None
     tag: str = ""
 

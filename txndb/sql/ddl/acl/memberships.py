@@ -1,0 +1,167 @@
+"""GRANT and REVOKE of role membership.
+
+In a session that behaves as PostgreSQL 15, CREATEROLE allows any grant, and a statement concerns a membership whoever
+has granted it. Since PostgreSQL 16, each grantor has its own grant, and needs the option ADMIN for as long as it lasts.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
+from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.parse.ast.acl import CURRENT_USER, GrantRole
+
+
+async def grant_role(c: DdlContext, node: GrantRole) -> str:
+    c.needs("changes of roles", node.pos)
+    for name in node.roles:
+        for member_name in node.members:
+            role = find_role(c, name)
+            member = find_role(c, member_name)
+            grantor_id = _grantor(c, role, node)
+            must_not_be_reserved(member.name)
+            if node.gives:
+                add_member(c, role, member, grantor_id, dict(node.options))
+            else:
+                _remove_member(c, role, member, grantor_id, node)
+    return node.tag or ("GRANT ROLE" if node.gives else "REVOKE ROLE")
+
+
+def _holds_admin(c: DdlContext, holder_id: int, role_id: int) -> bool:
+    holder = c.catalog.role_or_database(holder_id)
+    return isinstance(holder, RoleDesc) and any(
+        one.admin and one.role_id == role_id for one in holder.memberships
+    )
+
+
+def _needs_admin(role: RoleDesc) -> SqlError:
+    return sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'must have admin option on role "{role.name}"')
+
+
+def _grantor(c: DdlContext, role: RoleDesc, node: GrantRole) -> int:
+    """Return the role in whose name a statement grants or revokes, or raise 42501."""
+    may = c.acl_checker
+    if role.superuser:
+        may.must_be_superuser("alter superusers")
+    if c.info.postgres.major < 16:
+        grantor = find_role(c, node.grantor if node.gives and node.grantor is not None else CURRENT_USER)
+        if not (may.has_attribute("createrole") or may.administers(role.id)):
+            raise _needs_admin(role)
+        if grantor.id != c.info.role_id:
+            may.must_be_superuser("set grantor")
+        return grantor.id
+    if node.grantor is None:
+        holders = (one for one in may.grantees if _holds_admin(c, one, role.id))
+        if (grantor_id := ROOT_ROLE_ID if may.superuser else next(holders, None)) is None:
+            raise _needs_admin(role)
+        return grantor_id
+    grantor = find_role(c, node.grantor)
+    if not may.acts_for(grantor.id):
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to act as role "{grantor.name}"')
+    if grantor.superuser:  # A dump names the first superuser of its server, for which root stands here.
+        may.must_be_superuser("act as a superuser")
+        return ROOT_ROLE_ID
+    if not may.administers(role.id) or (node.gives and not _holds_admin(c, grantor.id, role.id)):
+        raise _needs_admin(role)
+    return grantor.id
+
+
+def _grants_by(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int) -> list[Membership]:
+    """Return the grants of a membership that a grantor's statement changes.
+
+    By the older rules, a grant can stem from a role without the option ADMIN. It counts as a grant of root.
+    """
+    return [
+        one
+        for one in member.memberships
+        if one.role_id == role.id
+        and (
+            c.info.postgres.major < 16
+            or one.grantor_id == grantor_id
+            or (grantor_id == ROOT_ROLE_ID and not _holds_admin(c, one.grantor_id, role.id))
+        )
+    ]
+
+
+def _with_options(grant: Membership, member: RoleDesc, options: dict[str, bool]) -> Membership:
+    grant = replace(grant, admin=options.get("admin", grant.admin), may_set=options.get("set", grant.may_set))
+    if options.get("inherit") in (None, grant.is_inherited_by(member)):
+        return grant
+    return replace(grant, inherit=None if options["inherit"] == member.inherit else options["inherit"])
+
+
+def _replace_grants(c: DdlContext, member: RoleDesc, old: list[Membership], new: list[Membership]) -> None:
+    c.apply([replace(member, memberships=(*(one for one in member.memberships if one not in old), *new))])
+
+
+def add_member(
+    c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int, options: dict[str, bool]
+) -> None:
+    """Grant a membership, or change the given options of an existing grant. This checks no privilege."""
+    if role.id == DATABASE_OWNER_ID:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot have explicit members')
+    if member.id in c.acl_checker.of(role.id).memberships:
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
+        )
+    if options.get("admin") and c.info.postgres.major >= 16 and _depends_on(c, role, grantor_id, member.id):
+        raise sql_error(
+            SqlState.INVALID_GRANT_OPERATION, "ADMIN option cannot be granted back to your own grantor"
+        )
+    old = _grants_by(c, role, member, grantor_id)
+    new = [_with_options(one, member, options) for one in old or [Membership(role.id)]]
+    if new == old:
+        c.note(f'role "{member.name}" is already a member of role "{role.name}"')
+    else:
+        _replace_grants(c, member, old, [replace(new[0], grantor_id=grantor_id), *new[1:]])
+
+
+def _depends_on(c: DdlContext, role: RoleDesc, holder_id: int, source_id: int) -> bool:
+    """Whether every chain of grants through which a role holds the option ADMIN passes through another role."""
+    holders = [holder_id]
+    for one in holders:  # The list grows during the loop.
+        if one == source_id:
+            continue
+        holder = c.catalog.role_or_database(one)
+        if not isinstance(holder, RoleDesc) or not _holds_admin(c, one, role.id):
+            return False
+        grantors = {
+            grant.grantor_id for grant in holder.memberships if grant.role_id == role.id and grant.admin
+        }
+        holders += sorted(grantors.difference(holders))
+    return True
+
+
+def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int, node: GrantRole) -> None:
+    old = _grants_by(c, role, member, grantor_id)
+    if not old:
+        c.warn(f'role "{member.name}" is not a member of role "{role.name}"')
+        return
+    kept = [_with_options(one, member, dict(node.options)) for one in old] if node.options else []
+    _replace_grants(c, member, old, kept)
+    if c.info.postgres.major >= 16 and any(one.admin for one in old):
+        _revoke_dependents(c, role, member.id, cascade=node.cascade)
+
+
+def _revoke_dependents(c: DdlContext, role: RoleDesc, grantor_id: int, *, cascade: bool) -> None:
+    """Revoke the grants of a grantor that has lost the option ADMIN, or raise 2BP01 without `cascade`."""
+    if _holds_admin(c, grantor_id, role.id):
+        return
+    for member_id in [one.id for one in c.catalog.dependents(grantor_id)]:
+        member = c.catalog.by_id(member_id)
+        if not isinstance(member, RoleDesc):
+            continue
+        grants = [one for one in member.memberships if (one.role_id, one.grantor_id) == (role.id, grantor_id)]
+        if grants and not cascade:
+            raise sql_error(
+                SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+                "dependent privileges exist",
+                hint="Use CASCADE to revoke them too.",
+            )
+        if grants:
+            _replace_grants(c, member, grants, [])
+            _revoke_dependents(c, role, member_id, cascade=True)
