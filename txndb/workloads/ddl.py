@@ -31,6 +31,7 @@ from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
 from txndb.workloads.foreign_keys import ForeignKeyTables
 from txndb.workloads.forms import Forms
+from txndb.workloads.periods import TemporalTables
 from txndb.workloads.shelves import Shelves
 from txndb.workloads.tags import Tags
 
@@ -81,6 +82,7 @@ class Ddl:
         self._tags = Tags(Random(rng.random()))
         self._books = Books(Random(rng.random()))
         self._shelves = Shelves(Random(rng.random()))
+        self._periods = TemporalTables(Random(rng.random()))
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -95,6 +97,7 @@ class Ddl:
             await client.single(f"ALTER TABLE items SPLIT AT VALUES ({2 * i + 1})")
         await self._forms.set_up(client)
         await self._kin.set_up(client)
+        await self._periods.set_up(client)
         await self._tags.set_up(client)
         await self._books.set_up(client)
         await self._shelves.set_up(client)
@@ -111,7 +114,7 @@ class Ddl:
             await self._write(client)
         if self._forms.rng.random() < _FORMS_SHARE:
             await self._forms.change(client)
-        for beside in (self._kin, self._tags, self._books, self._shelves):
+        for beside in (self._kin, self._tags, self._books, self._shelves, self._periods):
             draw = beside.rng.random()
             if draw < _BESIDE_SHARE:
                 await beside.change(client)
@@ -122,6 +125,7 @@ class Ddl:
         await self._look(client, 2)
         await self._forms.compare(client)
         await self._kin.compare(client)
+        await self._periods.compare(client)
         await self._tags.compare(client)
         await self._books.compare(client)
         await self._shelves.compare(client)
@@ -135,6 +139,7 @@ class Ddl:
             self._problems
             + self._forms.problems
             + self._kin.problems
+            + self._periods.problems
             + self._tags.problems
             + self._books.problems
             + self._shelves.problems

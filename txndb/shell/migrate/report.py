@@ -107,7 +107,7 @@ def _warnings(
             _REPLICA_TRIGGERS
         ),
         "These virtual columns will be stored on the target:": _virtual_columns(source, tables)
-        if target.is_txndb
+        if target.is_txndb and target.major_version < 18
         else [],
         "The cutover will find these differences, and will need --accept-difference:": [
             difference.text for difference in schema_differences(source, target)
