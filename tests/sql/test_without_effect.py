@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.golden import check_golden_file
 from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
@@ -192,7 +193,7 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
 def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
     known = {
         "settings": list(SETTINGS),
-        "relations": [table.name for table in system_schemas().tables()],
+        "relations": [table.name for table in system_schemas().tables(POSTGRES_15)],
         "functions": [function.name for function in catalog_functions()],
     }
     assert [
@@ -201,12 +202,12 @@ def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
 
 
 def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_feature() -> None:
-    empty = {table.name for table in system_schemas().tables() if table.rows is no_rows}
+    empty = {table.name for table in system_schemas().tables(POSTGRES_15) if table.rows is no_rows}
     known = [*declared("relations"), *UNSUPPORTED]
     assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
     for one in declarations()["catalog"].values():
         if "empty" in one["instead"]:
-            names = [table.name for table in system_schemas().tables()]
+            names = [table.name for table in system_schemas().tables(POSTGRES_15)]
             assert {name for pattern in one["relations"] for name in fnmatch.filter(names, pattern)} <= empty
 
 

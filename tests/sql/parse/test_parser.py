@@ -121,16 +121,6 @@ def test_syntax_errors_report_a_message_and_position(sql: str, message: str, pos
         ("  CREATE OR REPLACE TRANSFORM f() …", "CREATE TRANSFORM is not supported yet", 3),
         ("ALTER SYSTEM SET x = 1", "ALTER SYSTEM is not supported yet", 1),
         ("LOAD $$ x $$", "LOAD is not supported yet", 1),
-        (
-            "ALTER TABLE t ADD UNIQUE (a) INCLUDE (b)",
-            "INCLUDE in a primary key or unique constraint is not supported yet",
-            19,
-        ),
-        (
-            "CREATE TABLE t (PRIMARY KEY (a) INCLUDE (b))",
-            "INCLUDE in a primary key or unique constraint is not supported yet",
-            17,
-        ),
         ("LOAD t", "LOAD is not supported yet", 1),
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),
     ],

@@ -16,8 +16,8 @@ from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
-from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.roles import must_manage
 from txndb.sql.parse import ast
 from txndb.sql.session import modes

@@ -13,11 +13,11 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
 from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.without_effect import warning
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.collations import builtin_locale
 from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import given_options, record
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu

@@ -31,7 +31,6 @@ from txndb.sql.ddl import (
     views,
 )
 from txndb.sql.ddl.acl import grants, memberships, owned, policies
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
 from txndb.sql.ddl.colocation import check_colocated_tables
@@ -46,6 +45,7 @@ from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.reference_tables import check_reference_tables
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.triggers import alter_trigger, create_trigger, drop_trigger

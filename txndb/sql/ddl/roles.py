@@ -29,8 +29,8 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.ddl.acl.memberships import add_member, grant_role
-from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
 

@@ -17,12 +17,12 @@ from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.signatures import argument_type, signature_of
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_argument_default, define_body
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.privileges import owns_schema
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions import resolve

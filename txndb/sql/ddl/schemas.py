@@ -21,7 +21,6 @@ from txndb.sql.catalog.not_nulls import domain_not_null, not_null_column
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.tablespaces import find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.extensions import comment_extension, move_extension
@@ -29,6 +28,7 @@ from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.not_nulls import with_not_null_changed
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.tablespaces import rename_tablespace
 from txndb.sql.ddl.types import find_type_named

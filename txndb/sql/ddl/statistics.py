@@ -12,10 +12,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.generated_names import generated_name
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_over, row_binder
 from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.virtual_columns import refuse_virtual
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics

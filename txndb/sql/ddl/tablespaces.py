@@ -20,8 +20,8 @@ from txndb.sql.catalog.tablespaces import (
     find_tablespace,
     reference_tables,
 )
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
 from txndb.sql.parse.ast.statements import AlterTablespace, CreateTablespace

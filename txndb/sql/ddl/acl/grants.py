@@ -39,9 +39,9 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     undefined_column,
 )
-from txndb.sql.ddl.acl.role_names import find_role, grantee_id
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.owners import store_acls
+from txndb.sql.ddl.role_names import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast

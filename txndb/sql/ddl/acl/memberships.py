@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
-from txndb.sql.ddl.acl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.parse.ast.acl import CURRENT_USER, GrantRole
 
 

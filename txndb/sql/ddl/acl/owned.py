@@ -22,10 +22,10 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
 )
 from txndb.sql.ddl.acl.grants import grant_options, with_default
-from txndb.sql.ddl.acl.role_names import find_role
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_acls
+from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.parse.ast.acl import ChangeOwned
 
