@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.golden import check_golden_file
 from txndb.sql.catalog.parameters import SETTINGS
-from txndb.sql.catalog.postgres_versions import POSTGRES_15
+from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_15
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
@@ -186,7 +186,11 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
     }
     listed = {name for pattern in declared("settings") for name in fnmatch.filter(SETTINGS, pattern)}
     assert (
-        set(SETTINGS) - texts - READ_ONLY_SETTINGS - {ROLE, AUTHORIZATION, "transaction_isolation"} == listed
+        set(SETTINGS)
+        - texts
+        - READ_ONLY_SETTINGS
+        - {ROLE, AUTHORIZATION, COMPATIBILITY, "transaction_isolation"}
+        == listed
     )
 
 

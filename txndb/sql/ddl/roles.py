@@ -27,7 +27,7 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
     plain_role,
 )
-from txndb.sql.catalog.parameters import SETTINGS
+from txndb.sql.catalog.virtual import SessionParameters
 from txndb.sql.ddl.acl.memberships import add_member, grant_role
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
@@ -69,8 +69,9 @@ def _must_hand_out(c: DdlContext, attribute: str, verb: str) -> None:
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, message, detail=detail)
 
 
-def _setting(c: DdlContext, name: str) -> str:
-    return SETTINGS[name].default if c.info.parameters is None else c.info.parameters.show(name)
+def _parameters(c: DdlContext) -> SessionParameters:
+    assert c.info.parameters is not None
+    return c.info.parameters
 
 
 def _verifier(c: DdlContext, password: str | None) -> str:
@@ -91,7 +92,7 @@ def _verifier(c: DdlContext, password: str | None) -> str:
     if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
         c.note("empty string is not a valid password, clearing password")
         return ""
-    iterations = int(_setting(c, "scram_iterations"))
+    iterations = int(_parameters(c).show("scram_iterations"))
     if given is None and iterations > COMPUTED_ITERATIONS_MAX:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED,
@@ -134,7 +135,7 @@ def _grant_to_creator(c: DdlContext, role: RoleDesc) -> None:
     if c.info.postgres.major >= 16:
         options = {"admin": True, "inherit": False, "set": False}
         add_member(c, role, find_role(c, CURRENT_USER), ROOT_ROLE_ID, options)
-    if wanted := _setting(c, "createrole_self_grant").lower().replace(",", " ").split():
+    if wanted := _parameters(c).show("createrole_self_grant").lower().replace(",", " ").split():
         options = {"inherit": "inherit" in wanted, "set": "set" in wanted}
         add_member(c, role, find_role(c, CURRENT_USER), c.info.role_id, options)
 

@@ -132,7 +132,11 @@ _UNSUPPORTED: Final = (
     ("transform_null_equals", "on"),
 )
 _REPORTED: Final = {
-    name: [one.name for one in SETTINGS.values() if {"reported", f"reported{version.major}"} & {*one.context}]
+    name: [
+        setting.name
+        for setting in SETTINGS.values()
+        if {"reported", f"reported{version.major}"} & {*setting.context}
+    ]
     for name, version in POSTGRES_VERSIONS.items()
 }
 ROLE: Final = "role"
