@@ -37,9 +37,14 @@ def test_server_speaks_protocol_3_2_and_cancels_with_its_long_key(node_url: str)
     with psycopg.connect(node_url, max_protocol_version="latest", autocommit=True) as conn:
         assert conn.pgconn.full_protocol_version == 30002
         assert conn.execute("SELECT pg_backend_pid()").fetchone() == (conn.info.backend_pid,)
-        conn.add_notice_handler(lambda _: conn.cancel_safe())
-        with pytest.raises(psycopg.errors.QueryCanceled):
-            conn.execute("DO $$ BEGIN RAISE NOTICE 'running'; PERFORM pg_sleep(60); END $$")
+        conn.pgconn.send_query(b"SELECT pg_sleep(10)")
+        while conn.pgconn.is_busy():  # A request that arrives before the statement begins has no effect.
+            conn.cancel_safe()
+            conn.pgconn.consume_input()
+        result = conn.pgconn.get_result()
+        assert result is not None
+        assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == b"57014"
+        assert conn.pgconn.get_result() is None
 
 
 @pytest.mark.process
