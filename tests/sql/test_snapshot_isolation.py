@@ -314,6 +314,18 @@ def test_migration_fails_instead_of_missing_a_write(change):
     )
 
 
+@pytest.mark.parametrize(("period", "expected"), [("[1,3)", "40001"), ("[5,7)", "23503")])
+def test_temporal_foreign_key_needs_its_period_both_in_the_snapshot_and_now(period, expected):
+    play(
+        ("a", BEGIN),
+        ("b", "UPDATE rooms SET during = '[4,9)'"),
+        ("a", f"INSERT INTO stays VALUES ('[1,2)', '{period}')", expected),
+        setup="""CREATE TABLE rooms (id int4range, during int4range, PRIMARY KEY (id, during WITHOUT OVERLAPS));
+            CREATE TABLE stays (id int4range, during int4range, FOREIGN KEY (id, PERIOD during) REFERENCES rooms);
+            INSERT INTO rooms VALUES ('[1,2)', '[1,5)')""",
+    )
+
+
 def test_reference_table_is_read_as_of_the_snapshot():
     play(
         ("b", "ALTER TABLE t SET TABLESPACE txndb_reference"),

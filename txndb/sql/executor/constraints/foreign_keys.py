@@ -37,7 +37,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_co
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import CITEXT, MONEY
-from txndb.txn.api import Lock, ReadView, Txn, existence_key_of
+from txndb.txn.api import Lock, ReadView, TransactionSnapshot, Txn, existence_key_of
 
 REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
 """A check of this many rows remembers their parents, because the statement probably has further batches."""
@@ -239,23 +239,41 @@ def scalar_part_of(catalog: Catalog, reference: Reference) -> ScalarPart:
     return found
 
 
-async def uncovered_rows(reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog) -> Rows:
-    """Return the child rows of a temporal foreign key whose periods their parents do not cover (invariant 5)."""
+async def uncovered_rows(
+    reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog, view: ReadView | None = None
+) -> Rows:
+    """Return the child rows of a temporal foreign key whose periods their parents do not cover (invariant 5).
+
+    The parents are locked, unless they are read through `view`.
+    """
     scalar = scalar_part_of(catalog, reference)
     rows_by_key: dict[bytes, Rows] = {}
     for key, row in zip(scalar.keys_of(rows), rows, strict=True):
         rows_by_key.setdefault(key, []).append(row)
-    await txn_of(x).get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
+    if view is None:
+        view = txn_of(x)
+        await view.get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
     uncovered: Rows = []
     for key, children in rows_by_key.items():
         parent_row = reference.parent_row_for(children[0])
         index = reference.place_of(key, parent_row, catalog).unique_index
-        covered = await covered_time(index, [parent_row[p] for p in scalar.parent_columns], x)
+        covered = await covered_time(index, [parent_row[p] for p in scalar.parent_columns], view, x)
         for row in children:
             if not covered.contains(row[reference.columns[-1]]):
                 uncovered.append(row)
             await x.yield_to_loop(PERIOD_WORK)
     return uncovered
+
+
+async def _check_periods(
+    reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog, snapshot: TransactionSnapshot | None
+) -> None:
+    """Check the new child rows of a temporal foreign key, also against the transaction's snapshot if it has one."""
+    view = None if snapshot is None else snapshot.view()
+    if uncovered := await uncovered_rows(reference, rows, x, catalog, view):
+        raise reference.missing(uncovered[0], x.env)
+    if snapshot is not None and await uncovered_rows(reference, rows, x, catalog):
+        raise ConcurrentUpdateError
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
@@ -395,8 +413,8 @@ async def check_children(
     for reference in references:
         rows = reference.rows_to_check(old, new)
         if reference.desc.has_period:
-            if rows and (uncovered := await uncovered_rows(reference, rows, x, catalog or x.catalog)):
-                raise reference.missing(uncovered[0], x.env)
+            if rows:
+                await _check_periods(reference, rows, x, catalog or x.catalog, snapshot)
             children.append({})
             continue
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))

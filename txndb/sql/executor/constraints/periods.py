@@ -10,9 +10,8 @@ from txndb.encoding.keys import prefix_end
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.table import IndexCodec
-from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.types.nested import multiranges, ranges
-from txndb.txn.api import Lock
+from txndb.txn.api import Lock, ReadView
 
 PERIOD_WORK: Final = 16
 """The cost of handling one period, counted in rows of an ordinary operator."""
@@ -44,11 +43,11 @@ class Periods:
         )
 
 
-async def covered_time(index: IndexCodec, values: Sequence[Datum], x: ExecContext) -> Periods:
-    """Lock and read the periods of the rows that have these values in the other columns of a temporal key."""
+async def covered_time(index: IndexCodec, values: Sequence[Datum], view: ReadView, x: ExecContext) -> Periods:
+    """Read the periods of the rows that have these values in the other columns of a temporal key."""
     prefix = index.encoder(len(values))(values)
     merged: list[str] = []
-    async for page in txn_of(x).scan(prefix, prefix_end(prefix), lock=Lock.SHARED):
+    async for page in view.scan(prefix, prefix_end(prefix), lock=Lock.SHARED):
         periods = (index.decode(value)[len(values)] for _, value in page)
         merged.append(multiranges.make(filter(None, periods)))
         await x.yield_to_loop(PERIOD_WORK * len(page))
