@@ -30,9 +30,9 @@ def test_membership_options_are_applied(connection):
     assert sorted(rows(connection, members)) == [("app", False), ("auditor", True)]
 
 
-def test_maintain_is_left_out_of_a_grant_with_a_warning(connection):
+def test_maintain_is_granted_but_not_shown_without_the_setting(connection):
     connection.execute("GRANT SELECT, MAINTAIN ON parent TO app")
-    assert "MAINTAIN has no effect" in str(connection.notices[-1])
+    assert rows(connection, "SELECT has_table_privilege('app', 'parent', 'MAINTAIN')") == [(True,)]
     connection.execute("GRANT MAINTAIN ON parent TO auditor; REVOKE MAINTAIN ON parent FROM app")
     assert rows(connection, "SELECT relacl::text FROM pg_class WHERE relname = 'parent'") == [
         ("{root=arwdDxt/root,app=r/root}",)
@@ -64,9 +64,6 @@ def test_virtual_generated_column_is_stored_with_a_warning(connection, kind):
 @pytest.mark.parametrize(
     ("statement", "sqlstate"),
     [
-        ("GRANT readers TO app WITH INHERIT FALSE", "0A000"),
-        ("GRANT readers TO auditor WITH INHERIT TRUE", "0A000"),
-        ("GRANT readers TO app WITH SET FALSE", "0A000"),
         ("GRANT readers TO app WITH LOGIN TRUE", "42601"),
         ("GRANT MAINTAIN ON SCHEMA public TO app", "0LP01"),
         ("GRANT MAINTAIN (k) ON parent TO app", "0LP01"),
@@ -74,9 +71,7 @@ def test_virtual_generated_column_is_stored_with_a_warning(connection, kind):
         ("CREATE TABLE t (a text COMPRESSION zip)", "22023"),
         ("CREATE TYPE t AS (a text COMPRESSION lz4)", "42601"),
         ("CREATE TABLE t (a int, NOT NULL b)", "42703"),
-        ("CREATE TABLE t (a int NOT NULL NO INHERIT)", "0A000"),
         ("ALTER TABLE parent ADD NOT NULL v", "23502"),
-        ("ALTER TABLE parent ADD NOT NULL v NOT VALID", "0A000"),
     ],
 )
 def test_invalid_or_unsupported_form_is_refused(connection, statement, sqlstate):
