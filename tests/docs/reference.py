@@ -337,7 +337,8 @@ def catalog_differences():
         return [
             (
                 ", ".join(
-                    code(name.removeprefix("information_schema.").replace(".", ": ")) for name in entry[field]
+                    code(name.removeprefix("information_schema.").replace(".", ": "))
+                    for name in dict.fromkeys([*entry[field], *entry.get(f"{field}18", ())])
                 ),
                 entry["reason"],
             )
@@ -346,11 +347,16 @@ def catalog_differences():
 
     return page(
         "Differences in the system catalog",
-        """A test creates objects of every kind on txndb and on PostgreSQL 15, and compares their rows in `pg_catalog`
-        and `information_schema`, with oids resolved to names. It leaves out the rows of built-in objects, the views of
-        statistics and activity, and the text of `pg_node_tree` values.""",
+        """A test creates objects of every kind on txndb and on PostgreSQL, and compares their rows in `pg_catalog`
+        and `information_schema`, with oids resolved to names. It does so for PostgreSQL 15, and with
+        `txndb.compatibility = postgres18` for 18. It leaves out the views of statistics and activity, and the text of
+        `pg_node_tree` values.""",
         "## Rows and columns",
         table(("Where", "Reason"), rows("relations", "rows")),
+        "## Built-in objects",
+        """The system relations, their columns, and the predefined roles and collations are compared too, as are the
+        types and settings that txndb has.""",
+        table(("Objects", "Reason"), rows("built_in_rows", "patterns")),
         "## Missing functions, operators and casts",
         """These exist in PostgreSQL for types that txndb has. Every signature is called and its result type
         compared, apart from the support functions of types, operators and indexes. `*` stands for any text. Some

@@ -182,8 +182,11 @@ def test_invalid_replication_commands_fail_and_leave_the_connection_usable(world
         "DROP_REPLICATION_SLOT x WAIT": "42704",
         "START_REPLICATION SLOT s LOGICAL FFFFFFFF/0": "55000",
         f"{start} (proto_version '": "42601",
-        f"{start} (proto_version '4', publication_names 'a')": "0A000",
-        f"{start} (proto_version '1', publication_names 'a', origin 'none')": "22023",
+        f"{start} (proto_version '5', publication_names 'a')": "0A000",
+        f"{start} (proto_version '1', publication_names 'a', origin 'other')": "22023",
+        f"{start} (proto_version '4', publication_names 'a', origin 'none')": "0A000",
+        "CREATE_REPLICATION_SLOT x LOGICAL pgoutput (FAILOVER)": "0A000",
+        "ALTER_REPLICATION_SLOT x (FAILOVER true)": "0A000",
         f"{start} (proto_version '1', publication_names 'a')": "42704",
     }
     for command, sqlstate in expected.items():

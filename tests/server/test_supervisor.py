@@ -75,13 +75,17 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
     wait_until(lambda: query(machine, holders) == [([1, 1, 2, 2],)])
 
     # The cancel request is the next connection, so it reaches the other process.
-    with psycopg.connect(machine.url, autocommit=True) as sleeper, ThreadPoolExecutor() as pool:
-        sleeping = pool.submit(sleeper.execute, "SELECT pg_sleep(60)")
-        with psycopg.connect(machine.url, autocommit=True) as watcher, psycopg.connect(machine.url):
-            asleep = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'"
-            wait_until(lambda: watcher.execute(asleep).fetchall())
-        sleeper.cancel()
-        assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)
+    asleep = "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT pg_sleep%'"
+    for protocol in ("3.0", "3.2"):  # The newer one has longer keys.
+        with (
+            psycopg.connect(machine.url, autocommit=True, max_protocol_version=protocol) as sleeper,
+            ThreadPoolExecutor() as pool,
+        ):
+            sleeping = pool.submit(sleeper.execute, "SELECT pg_sleep(60)")
+            with psycopg.connect(machine.url, autocommit=True) as watcher, psycopg.connect(machine.url):
+                wait_until(lambda: watcher.execute(asleep).fetchall())
+            sleeper.cancel_safe()
+            assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)
 
     for directory in ("processes/2", "."):
         pid = worker_pid(machine, directory)

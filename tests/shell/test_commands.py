@@ -28,8 +28,8 @@ CREATE TABLE parts (kit INT, num INT, in_kit INT, in_no INT, PRIMARY KEY (kit, n
 
 
 @pytest.fixture(scope="module")
-def database() -> Iterator[Connection]:
-    with connect(autocommit=True) as conn:
+def database(request: pytest.FixtureRequest) -> Iterator[Connection]:
+    with connect(autocommit=True, compatibility=getattr(request, "param", "postgres15")) as conn:
         conn.execute(SCHEMA)
         yield conn
 
@@ -94,12 +94,14 @@ def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, e
     assert run(script)[1].startswith(expected_error)
 
 
+@pytest.mark.parametrize("database", ["postgres15", "postgres18"], indirect=True)
 def test_backslash_d_commands_and_help_print_the_expected_sections(run: Run) -> None:
     output, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
     assert [text for text in wanted if text not in output] == []
 
 
+@pytest.mark.parametrize("database", ["postgres15", "postgres18"], indirect=True)
 def test_backslash_commands_list_privileges_and_row_security_policies(run: Run) -> None:
     output, _ = run(
         "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.golden import check_golden_file
 from txndb.sql.catalog.parameters import SETTINGS
-from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_15
+from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_18
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
@@ -81,7 +81,7 @@ action, and `action.name` in one action.
 """
 UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *subscription* *replication*
     *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
-    pg_shmem_allocations pg_stat_database_conflicts pg_stat_gssapi
+    pg_shmem_allocations* pg_aios pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
 """Name patterns of the system relations that are always empty because they describe features that txndb lacks."""
 READ_ONLY_SETTINGS = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
@@ -197,7 +197,7 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
 def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
     known = {
         "settings": list(SETTINGS),
-        "relations": [table.name for table in system_schemas().tables(POSTGRES_15)],
+        "relations": [table.name for table in system_schemas().tables(POSTGRES_18)],
         "functions": [function.name for function in catalog_functions()],
     }
     assert [
@@ -206,12 +206,12 @@ def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
 
 
 def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_feature() -> None:
-    empty = {table.name for table in system_schemas().tables(POSTGRES_15) if table.rows is no_rows}
+    empty = {table.name for table in system_schemas().tables(POSTGRES_18) if table.rows is no_rows}
     known = [*declared("relations"), *UNSUPPORTED]
     assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
     for one in declarations()["catalog"].values():
         if "empty" in one["instead"]:
-            names = [table.name for table in system_schemas().tables(POSTGRES_15)]
+            names = [table.name for table in system_schemas().tables(POSTGRES_18)]
             assert {name for pattern in one["relations"] for name in fnmatch.filter(names, pattern)} <= empty
 
 

@@ -6,15 +6,17 @@ from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, 
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, recorded
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, RoleDesc, recorded
 from txndb.sql.catalog.postgres_versions import COMPATIBILITY
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
+from txndb.sql.ddl.newer_properties import lost_in_older_dumps
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
+from txndb.sql.session.api import Notice
 from txndb.sql.session.block import reading
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.services import SqlServices
@@ -55,7 +57,26 @@ async def open_session(
             services.swept.discard(found.id)  # the next session tries again
         finally:
             session.context.info.temporary = ""
+    _warn_of_lossy_dump(session, catalog.tracking(None))
     return session
+
+
+def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
+    """Tell pg_dump and pg_dumpall, which print warnings, about the properties that their catalog does not show."""
+    info = session.context.info
+    if info.postgres.major >= 18 or info.application_name not in ("pg_dump", "pg_dumpall"):
+        return
+    objects: list[Descriptor] = [*catalog.roles()]
+    if info.application_name == "pg_dump":
+        objects = [
+            one
+            for one in catalog.descriptors.values()
+            if getattr(one, "database_id", one.id) == info.database_id
+        ]
+    if lost := sorted({what for one in objects for what in lost_in_older_dumps(one)}):
+        message = f"the dump changes or leaves out {'; '.join(lost)}"
+        hint = f"Use {info.application_name} 18 with PGOPTIONS='-c {COMPATIBILITY}=postgres18'."
+        session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 
 async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:

@@ -52,6 +52,21 @@ def test_columnar_copies_are_used_only_by_non_locking_reads_of_tables_the_transa
     assert (outcome(world, connection, ROWS), world.execute(connection, ROWS)) == ([1], before)
 
 
+@pytest.mark.slow
+def test_columnar_query_computes_virtual_columns_with_their_current_expression():
+    world = with_table(started=1)
+    world.at(1, "ALTER ROLE root SET txndb.compatibility = postgres18")
+    connection = forced(world)
+    query = "SELECT sum(g), count(*) FROM t WHERE g > 38"
+    world.execute(connection, "ALTER TABLE t ADD g int GENERATED ALWAYS AS (k + v) VIRTUAL")
+    assert world.execute(connection, "SELECT attgenerated FROM pg_attribute WHERE attname = 'g'") == [("v",)]
+    assert on_columns(world, connection, query) == [(40, 1)]
+    world.execute(
+        connection, "UPDATE t SET v = 50 WHERE k = 1", "ALTER TABLE t ALTER g SET EXPRESSION AS (2 * v)"
+    )
+    assert on_columns(world, connection, query) == [(140, 2)]
+
+
 QUERIES = (
     "WITH w AS MATERIALIZED (SELECT v % 3 AS g, sum(n) AS s FROM t GROUP BY 1) "
     "SELECT g, s FROM w WHERE s = (SELECT max(s) FROM w)",

@@ -66,6 +66,7 @@ def test_check_fails_if_the_source_has_values_that_the_target_cannot_store(datab
         CREATE TABLE files (id int PRIMARY KEY, body text); INSERT INTO files VALUES (1, repeat('x', 9000000));
         ALTER DATABASE db SET lc_monetary = 'ja_JP.UTF-8'""",
     )
+    sql(target, "ALTER DATABASE db SET txndb.compatibility = postgres18")
     obstacles = migrate(source, target, "--check", exit_code=1).partition("cannot replicate")[2]
     assert "The column pauses of public.plans has an infinite interval" in obstacles
     assert "The column term" not in obstacles

@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from tests.support.migrations import LEFTOVERS, migrate, sql
 from tests.support.postgres.server import postgres_program
+from tests.support.waiting import wait_until
 from txndb.shell.migrate import cutover
 from txndb.shell.migrate.address import connection_string, parse_url
 from txndb.shell.migrate.cli import INTERRUPTED_EXIT_CODE, command
@@ -212,8 +213,10 @@ def test_migration_names_the_compatibility_setting_and_sets_it_only_on_request(d
     assert sql(target, "SHOW transaction_isolation") == [("serializable",)]
     migrate(source, target, "--yes", "--no-follow", "--compatibility", "postgres18")
     assert sql(target, "SHOW transaction_isolation") == [("read committed",)]
-    migrate(source, target, "--cutover", "--yes")
+    migrate(source, target, "--cutover", "--yes", "--way-back")
     assert sql(target, "SELECT count(*) FROM orders") == [(20,)]
+    sql(target, "DELETE FROM orders")
+    wait_until(lambda: not sql(source, "TABLE orders"))
     assert "needs a target on txndb" in migrate(target, source, "--compatibility", "postgres18", exit_code=1)
 
 

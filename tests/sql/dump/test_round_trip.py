@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sql.dumps import SCRIPT, definitions, restored, rows, run
+from tests.support.postgres.server import behaving_as
+from tests.support.sql.dumps import SCRIPTS, Client, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -23,25 +24,41 @@ def txndb_url(tmp_path: Path) -> Iterator[str]:
         yield cluster.nodes[0].url
 
 
+@pytest.fixture
+def node_url(tmp_path: Path, peer_version: int) -> Iterator[str]:
+    """The URL of a node that behaves as the version of PostgreSQL whose programs the test runs."""
+    with LocalCluster(tmp_path, 1, behaving_as(peer_version)) as cluster:
+        yield cluster.nodes[0].url
+
+
 @pytest.mark.process
-def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_url: str) -> None:
-    first = restored(txndb_url, "first", SCRIPT)
+def test_dump_round_trips_between_txndb_and_postgres(
+    model_url: str, node_url: str, peer_version: int
+) -> None:
+    client = Client(peer_version)
+    first = client.restored(node_url, "first", SCRIPTS[peer_version])
     expected = rows(first)
-    model = definitions(restored(postgres_url, "dump_model", SCRIPT))
+    model = client.definitions(client.restored(model_url, "dump_model", SCRIPTS[peer_version]))
     here = first
     for form in ("plain", "custom"):  # The second round dumps the database that the first round restored.
-        there = restored(postgres_url, f"dump_{form}", run("pg_dump", here, f"--format={form}"))
-        assert definitions(there) == model
+        there = client.restored(model_url, f"dump_{form}", client.run("pg_dump", here, f"--format={form}"))
+        assert client.definitions(there) == model
         assert rows(there) == expected
-        here = restored(txndb_url, form, run("pg_dump", there, f"--format={form}"))
+        here = client.restored(node_url, form, client.run("pg_dump", there, f"--format={form}"))
         assert rows(here) == expected
     # --clean drops the indexes of partitions one by one, which PostgreSQL rejects too.
     for url in (first, here):
-        run("psql", url, "-Xqc", "DROP TABLE alarms, readings")
+        client.run("psql", url, "-Xqc", "DROP TABLE alarms, readings" + ", visits" * (peer_version >= 18))
     expected = rows(first)
-    run("pg_restore", here, "--clean", "--single-transaction", given=run("pg_dump", first, "--format=custom"))
+    client.run(
+        "pg_restore",
+        here,
+        "--clean",
+        "--single-transaction",
+        given=client.run("pg_dump", first, "--format=custom"),
+    )
     assert rows(here) == expected
-    run(
+    client.run(
         "psql",
         here,
         "-Xc",
@@ -50,16 +67,19 @@ def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_ur
 
 
 @pytest.mark.process
-def test_pg_dump_and_pg_restore_work_with_parallel_jobs(txndb_url: str, tmp_path: Path) -> None:
+def test_pg_dump_and_pg_restore_work_with_parallel_jobs(
+    node_url: str, peer_version: int, tmp_path: Path
+) -> None:
+    client = Client(peer_version)
     script = b"""CREATE TABLE p (id serial PRIMARY KEY); CREATE TABLE c (p int REFERENCES p); CREATE INDEX ON c (p);
         INSERT INTO p SELECT FROM generate_series(1, 50); INSERT INTO c TABLE p"""
-    source, copy = restored(txndb_url, "source", script), restored(txndb_url, "copy", b"")
+    source, copy = client.restored(node_url, "source", script), client.restored(node_url, "copy", b"")
     folder = str(tmp_path / "dump")
-    run("pg_dump", source, "--format=directory", "--jobs=3", "--file", folder)
-    run("pg_restore", copy, "--jobs=3", folder)
-    assert (rows(copy), definitions(copy)) == (rows(source), definitions(source))
-    run("psql", copy, "-Xqc", "TRUNCATE p, c")
-    run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
+    client.run("pg_dump", source, "--format=directory", "--jobs=3", "--file", folder)
+    client.run("pg_restore", copy, "--jobs=3", folder)
+    assert (rows(copy), client.definitions(copy)) == (rows(source), client.definitions(source))
+    client.run("psql", copy, "-Xqc", "TRUNCATE p, c")
+    client.run("pg_restore", copy, "--data-only", "--disable-triggers", "--table=c", folder)
     assert rows(copy)["public.c"] == rows(source)["public.c"]
 
 

@@ -1,4 +1,4 @@
-"""The system catalog differs from that of a live PostgreSQL only as `catalog_differences.toml` says."""
+"""The system catalog differs from those of live PostgreSQL 15 and 18 only as `catalog_differences.toml` says."""
 
 import fnmatch
 
@@ -6,10 +6,13 @@ import psycopg
 import pytest
 
 from tests.support.postgres.reference import empty_database
+from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, behaving_as
 from tests.support.sql.catalog_comparison import (
-    KNOWN,
     added_rows,
     differences,
+    differing_built_in_rows,
+    known_patterns,
+    known_row_differences,
     missing_built_ins,
     referenced_catalogs,
 )
@@ -19,33 +22,48 @@ from txndb.tools.localcluster import LocalCluster
 pytestmark = pytest.mark.process
 
 
+@pytest.fixture(scope="module", params=[REFERENCE_VERSION, NEWEST_VERSION])
+def peer_version(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def node_url(tmp_path_factory):
-    with LocalCluster(tmp_path_factory.mktemp("compared"), 1) as cluster:
+def node_url(tmp_path_factory, peer_version):
+    with LocalCluster(tmp_path_factory.mktemp("compared"), 1, behaving_as(peer_version)) as cluster:
         yield cluster.nodes[0].url
 
 
-def test_every_difference_in_the_rows_of_user_objects_is_documented(postgres_url, node_url):
-    references = referenced_catalogs(postgres_url)
-    with empty_database(postgres_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
-        examples = differences(added_rows(theirs, references), added_rows(ours, references))
-    known = {name: count for entry in KNOWN["relations"] for name, count in entry["rows"].items()}
-    assert {name: rows for name, rows in examples.items() if len(rows) != known.get(name)} == {}
-    assert known.keys() == examples.keys()
-
-
-def test_every_missing_function_operator_and_cast_is_documented(postgres_url, node_url):
+@pytest.fixture
+def connections(model_url, node_url):
+    """Connections to an empty database of PostgreSQL, and to one of txndb."""
     with (
-        empty_database(postgres_url, "walked") as their_url,
+        empty_database(model_url, "walked") as their_url,
         empty_database(node_url, "walked") as our_url,
         psycopg.connect(their_url, autocommit=True) as theirs,
         psycopg.connect(our_url, autocommit=True) as ours,
     ):
-        missing = missing_built_ins(theirs, ours, referenced_catalogs(postgres_url))
-    matches = {
-        pattern: fnmatch.filter(missing, pattern)
-        for entry in KNOWN["built_ins"]
-        for pattern in entry["patterns"]
-    }
-    assert missing.difference(REFUSED, *matches.values()) == set()
-    assert [pattern for pattern, names in matches.items() if not names] == []
+        yield theirs, ours
+
+
+def check_documented(names, patterns):
+    matches = {pattern: fnmatch.filter(names, pattern) for pattern in patterns}
+    assert sorted(names.difference(*matches.values())) == []
+    assert [pattern for pattern, matched in matches.items() if not matched] == []
+
+
+def test_every_difference_in_the_rows_of_user_objects_is_documented(model_url, node_url, peer_version):
+    references = referenced_catalogs(model_url)
+    with empty_database(model_url, "compared") as theirs, empty_database(node_url, "compared") as ours:
+        examples = differences(*(added_rows(url, references, peer_version) for url in (theirs, ours)))
+    known = known_row_differences(peer_version)
+    assert {name: (len(rows), rows) for name, rows in examples.items() if len(rows) != known.get(name)} == {}
+    assert known.keys() == examples.keys()
+
+
+def test_every_difference_in_the_rows_of_built_in_objects_is_documented(connections, peer_version):
+    check_documented(differing_built_in_rows(*connections), known_patterns("built_in_rows", peer_version))
+
+
+def test_every_missing_function_operator_and_cast_is_documented(connections, model_url, peer_version):
+    missing = missing_built_ins(*connections, referenced_catalogs(model_url))
+    check_documented(missing.difference(REFUSED), known_patterns("built_ins", peer_version))

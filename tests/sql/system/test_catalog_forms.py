@@ -51,3 +51,18 @@ def test_a_view_of_the_newer_catalog_waits_for_the_cluster_version() -> None:
         await session.execute(create)
 
     run_async(scenario())
+
+
+def test_a_view_keeps_the_older_columns_of_a_function() -> None:
+    async def scenario() -> None:
+        db = Database()
+        older, newer = await db.session(), await db.postgres18_session()
+        query = "SELECT * FROM pg_get_publication_tables('p')"
+        await newer.execute("CREATE TABLE t (a int)")
+        await newer.execute("CREATE PUBLICATION p FOR TABLE t")
+        await newer.execute(f"CREATE VIEW v AS {query}")
+        assert await rows(newer, "TABLE v") == await rows(older, "TABLE v") == await rows(older, query)
+        assert [len(row) for row in await rows(newer, query)] == [4]
+        await newer.execute("SELECT shared_blk_read_time, stats_since FROM pg_stat_statements(true)")
+
+    run_async(scenario())

@@ -4,13 +4,11 @@ import txndb
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS, overloads_of
 from txndb.sql.system import catalog_functions
-from txndb.sql.system.builtin import Function, function_oid, number_functions
+from txndb.sql.system.builtin import Function, described, function_oid, number_functions
 
 
 def numbered(*more):
-    over_catalog = [
-        Function(0, f.name, f.args, f.result.oid) for one in catalog_functions() for f in overloads_of(one)
-    ]
+    over_catalog = [described(f) for one in catalog_functions() for f in overloads_of(one)]
     return {(f.name, f.args): f.oid for f in number_functions([*over_catalog, *more])}
 
 

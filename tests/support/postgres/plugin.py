@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import cache
 
 import psycopg
@@ -23,6 +23,7 @@ from tests.support.postgres.server import (
 MARKERS_BY_FIXTURE = {
     "postgres_url": "live_postgres",
     "peer_url": "live_postgres",
+    "model_url": "live_postgres",
     "postgres_mode": "recorded",
 }
 
@@ -49,14 +50,39 @@ def pytest_itemcollected(item: pytest.Item) -> None:
             item.add_marker(marker)
 
 
+@contextmanager
+def _servers_without_autovacuum() -> Iterator[Callable[[int], str]]:
+    """Yield a function that returns the URL of a version's server, or skips the test if that is not installed.
+
+    An ANALYZE at a random time could reorder rows, or change those of `pg_class` while a test compares them.
+    """
+    with ExitStack() as servers:
+
+        @cache
+        def start(version: int) -> str:
+            if find_postgres(version) is None:
+                pytest.skip(not_installed(version))
+            return servers.enter_context(temporary_postgres(version, autovacuum=False))
+
+        yield start
+
+
 @pytest.fixture(scope="session")
-def postgres_url() -> Iterator[str]:
-    """Yield the URL of a temporary PostgreSQL server, or skip the test if PostgreSQL is not installed."""
-    if find_postgres() is None:
-        pytest.skip(NOT_INSTALLED)
-    # An ANALYZE at a random time would change the rows of `pg_class` while a test compares them.
-    with temporary_postgres(autovacuum=False) as url:
-        yield url
+def start_model() -> Iterator[Callable[[int], str]]:
+    with _servers_without_autovacuum() as start:
+        yield start
+
+
+@pytest.fixture(scope="session")
+def postgres_url(start_model: Callable[[int], str]) -> str:
+    """The URL of a temporary PostgreSQL 15 server."""
+    return start_model(REFERENCE_VERSION)
+
+
+@pytest.fixture
+def model_url(start_model: Callable[[int], str], peer_version: int) -> str:
+    """The URL of a PostgreSQL server to compare with. The test runs once for each version."""
+    return start_model(peer_version)
 
 
 @pytest.fixture(scope="session")
@@ -92,15 +118,7 @@ def peer_url(start_peer: Callable[[int], str], peer_version: int) -> str:
 @pytest.fixture(scope="session")
 def start_recording_server() -> Iterator[Callable[[int], str]]:
     """Yield a function that returns the URL of a version's server for recording, which other tests cannot affect."""
-    with ExitStack() as servers:
-
-        @cache
-        def start(version: int) -> str:
-            if find_postgres(version) is None:
-                pytest.skip(not_installed(version))
-            # An ANALYZE at a random time could reorder rows.
-            return servers.enter_context(temporary_postgres(version, autovacuum=False))
-
+    with _servers_without_autovacuum() as start:
         yield start
 
 

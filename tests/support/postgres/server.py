@@ -1,4 +1,4 @@
-"""Starts temporary PostgreSQL servers: version 15 to compare txndb with, and also version 18 to replicate with."""
+"""Starts temporary servers of PostgreSQL 15 and 18, to compare txndb with and to replicate with."""
 
 from __future__ import annotations
 
@@ -26,6 +26,11 @@ def not_installed(version: int) -> str:
 
 
 NOT_INSTALLED = not_installed(REFERENCE_VERSION)
+
+
+def behaving_as(version: int) -> tuple[str, str]:
+    """Return the options with which a txndb node behaves as a version of PostgreSQL."""
+    return "--set", f"txndb.compatibility=postgres{version}"
 
 
 def _output_of(*command: str | Path) -> str:

@@ -1,4 +1,4 @@
-"""Compares the rows that `everything.sql` adds to each system relation, on txndb and on PostgreSQL.
+"""Compares the rows that the scripts `everything*.sql` add to each system relation, on txndb and on PostgreSQL.
 
 Oids are replaced by the identities of their objects. Rows are paired by the fewest leading columns that are unique on
 PostgreSQL. The members of extensions are left out, because they are built into txndb.
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support.sql.dumps import SCRIPT, run
+from tests.support.sql.dumps import SCRIPTS, Client
 
 KNOWN = tomllib.loads(Path(__file__).with_name("catalog_differences.toml").read_text("utf-8"))
 RELATIONS = """SELECT c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -92,6 +92,8 @@ class Reader:
 
     def _resolve_value(self, relation, row, column, type_oid):
         value = row[column]
+        if column == "collversion" and row["collprovider"] == "i":  # The servers may use different libraries.
+            return "version"
         if type_oid == NODE_TREE:
             return "tree"
         if type_oid in OID_TYPES:
@@ -103,17 +105,18 @@ class Reader:
         return OID_IN_NAME.sub("N", value)
 
 
-def added_rows(url, references):
+def added_rows(url, references, version):
     """Run the script in an empty database, and return the new rows of each system relation."""
     prerequisites = re.compile(
         rb"^(?:CREATE EXTENSION|CREATE SCHEMA added|DO .* CREATE ROLE).*\n", re.MULTILINE
     )
-    run("psql", url, "-X", given=b"".join(prerequisites.findall(SCRIPT)))
+    script = SCRIPTS[version]
+    Client(version).run("psql", url, "-X", given=b"".join(prerequisites.findall(script)))
     with psycopg.connect(url, autocommit=True, options="-c timezone=UTC") as conn:
         reader = Reader(conn, references)
         relations = [name for (name,) in conn.execute(RELATIONS) if not OF_THE_MOMENT.match(name)]
         before = {relation: reader.read(relation)[1] for relation in relations}
-        run("psql", url, "-X", given=prerequisites.sub(b"", SCRIPT))
+        Client(version).run("psql", url, "-X", given=prerequisites.sub(b"", script))
         added = {}
         for relation in relations:
             types, rows = reader.read(relation)
@@ -141,6 +144,47 @@ def differences(expected, actual):
                 if key in ours and ours[key][column] != value:
                     examples[f"{relation}.{column}"].append((key, value, ours[key][column]))
     return examples
+
+
+def known_row_differences(version):
+    """Return the number of differing rows for each documented difference."""
+    counts = {}
+    for entry in KNOWN["relations"]:
+        counts |= entry.get("rows", {}) | entry.get(f"rows{version}", {})
+    return {name: count for name, count in counts.items() if count}
+
+
+def known_patterns(kind, version):
+    entries = [
+        entry for entry in KNOWN[kind] if entry.get("since", 0) <= version <= entry.get("until", version)
+    ]
+    return [pattern for entry in entries for pattern in entry["patterns"]]
+
+
+BUILT_IN_ROWS = {
+    "relation": "SELECT relname, relnamespace::regnamespace, relkind FROM pg_class WHERE relkind IN ('r', 'v')",
+    "column": """SELECT relname || '.' || attname, attnum FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+        WHERE relkind IN ('r', 'v') AND attnum > 0""",
+    "role": "SELECT rolname, oid, rolcanlogin, rolinherit FROM pg_roles WHERE rolname ~ '^pg_'",
+    "collation": """SELECT collname, oid, collprovider, collencoding, collisdeterministic FROM pg_collation
+        WHERE oid < 10000""",
+    "type": """SELECT typname, oid, typlen, typtype, typcategory, typalign, typstorage, typbyval, typcollation
+        FROM pg_type WHERE oid < 10000 AND typrelid = 0""",
+    "setting": "SELECT name, vartype, unit, context, enumvals FROM pg_settings WHERE name !~ '[.]'",
+}
+"""Queries for the built-in objects of each kind. The first column is the object's name."""
+PARTLY_PROVIDED = ("type", "setting")
+"""The manual lists which of these txndb has, so only those are compared."""
+
+
+def differing_built_in_rows(postgres, txndb):
+    """Return the built-in objects that differ or exist on one side only, as in "role pg_checkpoint"."""
+    names = set()
+    for kind, query in BUILT_IN_ROWS.items():
+        theirs, ours = (set(conn.execute(f"SELECT r::text FROM ({query}) r")) for conn in (postgres, txndb))
+        rows = ours - theirs if kind in PARTLY_PROVIDED else ours ^ theirs
+        names |= {f"{kind} {row[1:].partition(',')[0]}" for (row,) in rows}
+    return names
 
 
 FUNCTIONS = """SELECT proname::text, oid::regproc::text, proargtypes::oid[]::regtype[]::text[], provariadic <> 0,

@@ -48,7 +48,8 @@ def unstorable_values(source: Database, target: Database, tables: Sequence[str])
 
 
 def _infinite_intervals(source: Database, target: Database, tables: Sequence[str]) -> Iterator[str]:
-    if not target.major_version < INFINITE_INTERVALS_SINCE <= source.major_version:
+    target_has_them = not target.is_txndb and target.major_version >= INFINITE_INTERVALS_SINCE
+    if target_has_them or source.major_version < INFINITE_INTERVALS_SINCE:
         return
     columns = columns_containing(source, "interval")
     for table in tracked([name for name in tables if name in columns], "Reading intervals"):

@@ -22,6 +22,7 @@ POSTGRES_18: Final = PostgresVersion(
     major=18,
     defaults={
         "default_transaction_isolation": "read committed",
+        "effective_io_concurrency": "16",
         "server_version": "18.0",
         "server_version_num": "180000",
         "txndb.reader_yield_after": "100",

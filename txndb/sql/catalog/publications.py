@@ -109,6 +109,15 @@ def published_as(catalog: Catalog, publication: PublicationDesc, table: TableDes
     return None
 
 
+def only_truncates_roots(publication: PublicationDesc) -> bool:
+    """Whether a publication sends nothing but the truncation of partitioned tables.
+
+    Unlike in PostgreSQL, it does not rename the changes that other publications send as those of partitions. It only
+    adds its table to their TRUNCATE, which a PostgreSQL subscriber needs if that table has a foreign key.
+    """
+    return publication.via_root and set(publication.actions) == {"truncate"}
+
+
 def restriction_of(publication: PublicationDesc, relation: TableDesc) -> PublishedTable | None:
     """Return the member whose column list and row filter apply. None do if the whole schema is published."""
     return None if publication.has_schema(relation.schema_id) else publication.member(relation.id)

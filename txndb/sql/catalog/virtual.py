@@ -303,7 +303,8 @@ values.
 """
 _SECRET: Final = words(
     """pg_authid pg_shadow pg_statistic pg_statistic_ext_data pg_user_mapping pg_largeobject pg_hba_file_rules
-    pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts"""
+    pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts
+    pg_shmem_allocations_numa pg_aios"""
 )
 
 

@@ -9,7 +9,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
+from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL, Extension
 from txndb.sql.parse import ast
 
 
@@ -27,6 +27,13 @@ def _schema_id(c: DdlContext, name: str) -> int:
     return PG_CATALOG_OID if name == "pg_catalog" else c.find_schema(name).id
 
 
+def _installable_versions(c: DdlContext, available: Extension) -> tuple[str, ...]:
+    """Return an extension's versions. Older nodes could not update one of the newer versions."""
+    if c.kv.version_in_use < Since.POSTGRES_18_OBJECTS:
+        return available.versions
+    return available.versions_in(c.info.postgres.major)
+
+
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     available = EXTENSIONS.get(node.name)
     if available is None:
@@ -42,8 +49,9 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     )
     if not available.trusted:
         c.acl_checker.must_be_superuser(f'create extension "{node.name}"')
-    version = available.versions[-1] if node.version is None else node.version
-    if version not in available.versions:
+    versions = _installable_versions(c, available)
+    version = versions[-1] if node.version is None else node.version
+    if version not in versions:
         message = (
             f'extension "{node.name}" has no installation script nor update path for version "{version}"'
         )
@@ -59,7 +67,10 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
 async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
     found = find_extension(c, node.name)
     assert found is not None
-    versions = EXTENSIONS[found.name].versions
+    available = EXTENSIONS[found.name]
+    versions = _installable_versions(c, available)
+    if found.version not in versions:  # A session that behaves as a newer PostgreSQL has installed it.
+        versions += (found.version,)
     version = versions[-1] if node.version is None else node.version
     if version == found.version:
         c.note(f'version "{version}" of extension "{found.name}" is already installed')

@@ -1,4 +1,7 @@
-"""Refuses to store the properties that PostgreSQL 16 to 18 added while a node that would ignore them may still run."""
+"""Finds the properties that PostgreSQL 16 to 18 added to objects.
+
+They cannot be stored while a node that would ignore them may still run, and a dump of version 15 loses some of them.
+"""
 
 from __future__ import annotations
 
@@ -45,19 +48,11 @@ def _without_not_null_names(stored: TableDesc | TypeDesc) -> TableDesc | TypeDes
     )
 
 
-def _newer_properties(stored: Descriptor) -> Iterator[str]:
-    for definition in definitions_in(stored):
-        if definition.tree and any(
-            one.kind == "name" and one.fields[2:] for one in nodes_of(definition.tree)
-        ):
-            yield "definitions that read the system catalog of PostgreSQL 18"
-        if definition.tree and any(map(_names_newer_collation, nodes_of(definition.tree))):
-            yield "definitions with this collation"
+def lost_in_older_dumps(stored: Descriptor) -> Iterator[str]:
+    """Yield an object's properties that the system catalog of PostgreSQL 15 cannot show, as plural nouns."""
     for holder in (stored, *getattr(stored, "columns", ())):
         if (collation := getattr(holder, "collation", None)) and collation.is_newer:
-            yield "objects with this collation"
-    if not NEWER_ROLE_IDS.isdisjoint(referenced_roles(stored)):
-        yield "grants that involve this predefined role"
+            yield "collations with ICU rules or of PostgreSQL 16 to 18"
     if isinstance(stored, RoleDesc) and any(
         one.inherit is not None or not one.may_set for one in stored.memberships
     ):
@@ -66,6 +61,28 @@ def _newer_properties(stored: Descriptor) -> Iterator[str]:
         yield "databases with the locale provider builtin"
     if isinstance(stored, PublicationDesc) and stored.sends_generated:
         yield "publications of generated columns"
+    if not isinstance(stored, TableDesc):
+        return
+    for column in stored.columns:
+        if column.is_computed_on_read:
+            yield "virtual generated columns"
+        if (not_null := column.not_null_constraint) and (not_null.no_inherit or not column.not_null):
+            yield "NOT NULL constraints with NO INHERIT or NOT VALID"
+    if any(index.temporal_key for index in stored.indexes):
+        yield "keys WITHOUT OVERLAPS"
+
+
+def _newer_properties(stored: Descriptor) -> Iterator[str]:
+    yield from lost_in_older_dumps(stored)
+    for definition in definitions_in(stored):
+        if definition.tree and any(
+            one.kind == "name" and one.fields[2:] for one in nodes_of(definition.tree)
+        ):
+            yield "definitions that read the system catalog of PostgreSQL 18"
+        if definition.tree and any(map(_names_newer_collation, nodes_of(definition.tree))):
+            yield "definitions with this collation"
+    if not NEWER_ROLE_IDS.isdisjoint(referenced_roles(stored)):
+        yield "grants that involve this predefined role"
     if isinstance(stored, TypeDesc) and stored.not_null_constraint and stored.not_null_constraint.comment:
         yield "comments on NOT NULL constraints"
     if isinstance(stored, TableDesc):
@@ -81,22 +98,16 @@ def _names_newer_collation(part: Node) -> bool:
 
 def _of_table(table: TableDesc) -> Iterator[str]:
     for column in table.columns:
-        if column.is_computed_on_read:
-            yield "virtual generated columns"
         if column.has_parent_identity:
             yield "identity columns of partitions"
-        if (not_null := column.not_null_constraint) and (
-            not_null.no_inherit or not_null.comment or not column.not_null
-        ):
-            yield "NOT NULL constraints with NO INHERIT, NOT VALID or a comment"
+        if column.not_null_constraint and column.not_null_constraint.comment:
+            yield "comments on NOT NULL constraints"
     if not (
         all(check.enforced for check in table.checks) and all(key.enforced for key in table.foreign_keys)
     ):
         yield "constraints that are NOT ENFORCED"
     if table.strategy and not all(key.valid for key in table.foreign_keys):
         yield "NOT VALID foreign keys of partitioned tables"
-    if any(index.temporal_key for index in table.indexes):
-        yield "keys WITHOUT OVERLAPS"
     if table.strategy and any(index.operators for index in table.indexes):
         yield "exclusion constraints of partitioned tables"
     if table.primary.include:

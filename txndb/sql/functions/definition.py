@@ -225,6 +225,11 @@ class CatalogFunction(Function):
     """Stable by default. A volatile function is evaluated at every call, and may wait, for example for a lock."""
     columns: tuple[tuple[SqlType, str], ...] = ()
     """The result columns of a set-returning function, which returns a list of tuples."""
+    newer_form: CatalogFunction | None = None
+    """A set-returning function as PostgreSQL 18 has it, if its columns differ there.
+
+    Stored definitions keep the older form, so that their meaning does not depend on the session.
+    """
     with_env: bool = False
     """Whether the first argument is the whole `EvalContext` instead of a `CatalogContext`."""
     reads_catalog: bool = True
@@ -233,6 +238,8 @@ class CatalogFunction(Function):
     Such look-ups are not recorded as dependencies, so the statement must run against the newest catalog version (rule
     D10).
     """
+    resolves_names: bool = False
+    """Whether a volatile function looks up objects by name while it runs, as a cast to regclass does."""
     uses_transaction: bool = False
     """Whether the result depends on the current transaction, as that of `txid_current()` does.
 

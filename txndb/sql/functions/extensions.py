@@ -148,6 +148,11 @@ class Extension:
 
     If false, they appear only in a database that has installed the extension or has an object that uses it.
     """
+    newer_versions: tuple[str, ...] = ()
+    """The versions that PostgreSQL 18 has in addition."""
+
+    def versions_in(self, postgres_major: int) -> tuple[str, ...]:
+        return self.versions + self.newer_versions if postgres_major >= 18 else self.versions
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")
@@ -158,17 +163,23 @@ STATEMENTS: Final = Extension(
     "track planning and execution statistics of all SQL statements executed",
     since=Since.STATISTICS,
     trusted=False,
+    newer_versions=("1.11", "1.12"),
 )
 _added: Final = partial(Extension, since=Since.EXTENSION_TYPES, is_always_listed=False)
 _AVAILABLE: Final = (
     PLPGSQL,
     STATEMENTS,
-    Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto),
+    Extension("pgcrypto", 13564, ("1.3",), "cryptographic functions", _pgcrypto, newer_versions=("1.4",)),
     Extension(
         "uuid-ossp", 13565, ("1.1",), "generate universally unique identifiers (UUIDs)", uuids.ossp_members
     ),
     Extension(
-        "citext", 13566, ("1.4", "1.5", "1.6"), "data type for case-insensitive character strings", _citext
+        "citext",
+        13566,
+        ("1.4", "1.5", "1.6"),
+        "data type for case-insensitive character strings",
+        _citext,
+        newer_versions=("1.7", "1.8"),
     ),
     Extension(
         "pg_trgm",
@@ -182,6 +193,7 @@ _AVAILABLE: Final = (
         13568,
         ("1.2", "1.3", "1.4", "1.5", "1.6", "1.7"),
         "support for indexing common datatypes in GiST",
+        newer_versions=("1.8",),
     ),
     _added("btree_gin", 13570, ("1.0", "1.1", "1.2", "1.3"), "support for indexing common datatypes in GIN"),
     _added(
@@ -198,6 +210,7 @@ _AVAILABLE: Final = (
         "data type for hierarchical tree-like structures",
         ltree.members,
         since=Since.LTREE,
+        newer_versions=("1.3",),
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

@@ -24,7 +24,7 @@ from txndb.sql.functions.definition import (
     with_types,
 )
 from txndb.sql.large_values import CACHED_LENGTH_MAX, paced
-from txndb.sql.types import lettercase
+from txndb.sql.types import icu, lettercase
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ANY,
@@ -159,6 +159,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         *(Function("to_bin", (t,), TEXT, partial(_unsigned_digits, "b", 8 * t.length)) for t in (INT4, INT8)),
         *(Function("to_oct", (t,), TEXT, partial(_unsigned_digits, "o", 8 * t.length)) for t in (INT4, INT8)),
         Function("unicode_assigned", (TEXT,), BOOL, _is_assigned),
+        Function("icu_unicode_version", (), TEXT, icu.unicode_version, volatility="s"),
         Function("unicode_version", (), TEXT, lambda: unicodedata.unidata_version.rpartition(".")[0]),
     ),
     *added(18, Function("casefold", (TEXT,), TEXT, lettercase.casefold)),

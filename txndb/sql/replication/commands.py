@@ -12,8 +12,14 @@ from txndb.sql.replication.plugin import Options
 from txndb.sql.types.lsn import parse_lsn
 
 COMMAND_LENGTH_MAX: Final = 1024 * 1024
-_PHYSICAL: Final = ("BASE_BACKUP", "TIMELINE_HISTORY", "READ_REPLICATION_SLOT")
-_LOGICAL: Final = ("IDENTIFY_SYSTEM", "CREATE_REPLICATION_SLOT", "DROP_REPLICATION_SLOT", "START_REPLICATION")
+_PHYSICAL: Final = ("BASE_BACKUP", "TIMELINE_HISTORY", "READ_REPLICATION_SLOT", "UPLOAD_MANIFEST")
+_LOGICAL: Final = (
+    "IDENTIFY_SYSTEM",
+    "CREATE_REPLICATION_SLOT",
+    "ALTER_REPLICATION_SLOT",
+    "DROP_REPLICATION_SLOT",
+    "START_REPLICATION",
+)
 _COMMAND: Final = re.compile(rf"\s*({'|'.join(_LOGICAL + _PHYSICAL)})\b", re.IGNORECASE | re.ASCII)
 _TOKEN: Final = re.compile(r"""\s*+("(?:[^"]|"")++"|'(?:[^']|'')*+'|[\w$/]+|.|)""", re.DOTALL)
 _OLD_OPTIONS: Final = {
@@ -62,6 +68,12 @@ def physical_replication_error() -> FeatureNotSupportedError:
     )
 
 
+def failover_error() -> FeatureNotSupportedError:
+    return FeatureNotSupportedError(
+        'the option "failover" is not supported', hint="Leave it out. Every slot survives the loss of a node."
+    )
+
+
 class CommandParser:
     """Parses one text for which `is_command` is true."""
 
@@ -81,6 +93,8 @@ class CommandParser:
             command = DropSlot(self._name(), waits=self._accept("WAIT"))
         elif self._accept("START_REPLICATION"):
             command = self._start_replication()
+        elif self._accept("ALTER_REPLICATION_SLOT"):
+            raise FeatureNotSupportedError("the options failover and two_phase of a slot cannot be changed")
         else:
             raise physical_replication_error()
         self._accept(";")
@@ -98,8 +112,10 @@ class CommandParser:
         while self._token.upper() in _OLD_OPTIONS:
             given.append(_OLD_OPTIONS[self._next().upper()])
         options = Options(given)
-        options.check_known("CREATE_REPLICATION_SLOT", ("snapshot", "two_phase"))
+        options.check_known("CREATE_REPLICATION_SLOT", ("snapshot", "two_phase", "failover"))
         options.refuse_flags("two_phase")
+        if options.flag("failover"):
+            raise failover_error()
         snapshot = options.values.get("snapshot", "export") or ""
         if snapshot not in ("export", "use", "nothing"):
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "SNAPSHOT must be 'export', 'use' or 'nothing'")

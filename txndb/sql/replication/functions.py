@@ -23,6 +23,7 @@ from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.replication import slots
+from txndb.sql.replication.commands import failover_error
 from txndb.sql.replication.feed import Window
 from txndb.sql.replication.plugin import Options, PluginContext
 from txndb.sql.replication.positions import current_lsn, done_us, end_of, xid_of
@@ -56,10 +57,11 @@ class SlotFunctions:
         creating = partial(function, optional=2, columns=((NAME, "slot_name"), (PG_LSN, "lsn")))
         yield creating(
             "pg_create_logical_replication_slot",
-            (NAME, NAME, BOOL, BOOL),
+            (NAME, NAME, BOOL, BOOL, BOOL),
             RECORD,
             self._create,
-            parameters="slot_name plugin temporary=false twophase",
+            optional=3,
+            parameters="slot_name plugin temporary=false twophase=false failover",
         )
         yield creating(
             "pg_copy_logical_replication_slot",
@@ -109,7 +111,10 @@ class SlotFunctions:
         plugin: str,
         is_temporary: bool = False,
         two_phase: bool = False,
+        failover: bool = False,
     ) -> list[Row]:
+        if failover:
+            raise failover_error()
         if two_phase:
             raise FeatureNotSupportedError("the decoding of prepared transactions is not supported")
 

@@ -44,10 +44,18 @@ from txndb.sql.types.core import USER_TYPES, type_by_oid, type_owner
 from txndb.sql.types.encodings import UTF8
 from txndb.sql.types.textio import text_encoder
 
-PROTOCOL_VERSIONS: Final = ("1", "2", "3")
+PROTOCOL_VERSIONS: Final = ("1", "2", "3", "4")
 FIRST_DESCRIBED_OID: Final = 10_000
 """Types with lower oids are built in, and get no Type message."""
-_OPTIONS: Final = ("proto_version", "publication_names", "binary", "messages", "streaming", "two_phase")
+_OPTIONS: Final = (
+    "proto_version",
+    "publication_names",
+    "binary",
+    "messages",
+    "streaming",
+    "two_phase",
+    "origin",
+)
 _LISTED_NAME: Final = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^\s,"]+))\s*,')
 _NULL: Final = b"n"
 
@@ -67,6 +75,16 @@ def _parse_names(text: str | None) -> list[str]:
     return names
 
 
+def _check_origin(origin: str) -> None:
+    if origin.lower() == "none":
+        raise FeatureNotSupportedError(
+            "origin = none is not supported, because changes do not record their origin",
+            hint="Use origin = any.",
+        )
+    if origin.lower() != "any":
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized origin value: "{origin}"')
+
+
 class PgOutput:
     """Encodes the changes of some publications. See `Plugin`."""
 
@@ -76,9 +94,11 @@ class PgOutput:
         options.check_known("pgoutput", _OPTIONS)
         options.refuse_flags("two_phase")
         if options.values.get("proto_version") not in PROTOCOL_VERSIONS:
-            raise FeatureNotSupportedError("proto_version must be 1, 2 or 3")
+            raise FeatureNotSupportedError("proto_version must be 1, 2, 3 or 4")
+        _check_origin(options.values.get("origin", "any") or "")
         # These only permit kinds of messages that never occur here.
-        options.flag("streaming")
+        if options.values.get("streaming") != "parallel":
+            options.flag("streaming")
         options.flag("messages")
         self.publication_names: Sequence[str] = _parse_names(options.values.get("publication_names"))
         self.has_binary_values = options.flag("binary")

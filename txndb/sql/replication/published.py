@@ -18,6 +18,7 @@ from txndb.sql.catalog.publications import (
     identity_columns,
     is_publishable,
     lineage_of,
+    only_truncates_roots,
     published_as,
     published_columns,
     replica_identity,
@@ -27,7 +28,6 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.definitions import value_binder
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
-from txndb.sql.replication.plugin import TRUNCATE
 from txndb.sql.types.context import EvalContext
 
 __all__ = [
@@ -51,15 +51,6 @@ class Publishing(NamedTuple):
     """The columns of `relation` that are sent."""
     publications: tuple[PublicationDesc, ...]
     """The publications that send the table as `relation`. Only their row filters count."""
-
-
-def only_truncates_roots(publication: PublicationDesc) -> bool:
-    """Whether a publication sends nothing but the truncation of partitioned tables.
-
-    Unlike in PostgreSQL, it does not rename the changes that other publications send as those of partitions. It only
-    adds its table to their TRUNCATE, which a PostgreSQL subscriber needs if that table has a foreign key.
-    """
-    return publication.via_root and set(publication.actions) == {TRUNCATE}
 
 
 def publishing(

@@ -34,7 +34,6 @@ from txndb.sql.session.disk_reserve import DiskReserve
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications, notification_functions
 from txndb.sql.session.registry import Sessions, session_functions
 from txndb.sql.session.statement_stats import Statements
-from txndb.sql.statistics.restore import restore_functions
 from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.connection import Connection
@@ -199,8 +198,6 @@ class SqlServices:
         self.admin: Admin = admin
         self.disk_reserve = DiskReserve(admin.is_catalog_full)
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
-        for function in restore_functions(self.statistics.cache):
-            self.virtual.register_function(function)
         self.search_worker: Worker | None = None
         """Runs the long searches of regular expressions."""
         self.columnar = ColumnarCopies()

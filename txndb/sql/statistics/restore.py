@@ -54,8 +54,9 @@ _NUMBERS: Final = {
 class _Call:
     """One call of a function, with its arguments by name."""
 
-    def __init__(self, cache: StatisticsCache, context: CatalogContext, **given: Datum) -> None:
-        self._cache = cache
+    def __init__(self, context: CatalogContext, **given: Datum) -> None:
+        assert isinstance(context.info.statistics, StatisticsCache)
+        self._cache = context.info.statistics
         self._context = context
         self.given = given
         self.is_complete = True
@@ -170,8 +171,8 @@ class _Call:
         return None
 
 
-def _restore_relation(cache: StatisticsCache, types: Types, context: CatalogContext, *args: Datum) -> bool:
-    call = _Call(cache, context)
+def _restore_relation(types: Types, context: CatalogContext, *args: Datum) -> bool:
+    call = _Call(context)
     call.read_pairs(_OF_RELATION, types, args)
     table = call.table()
     rows = call.given.get("reltuples", -1)
@@ -182,50 +183,34 @@ def _restore_relation(cache: StatisticsCache, types: Types, context: CatalogCont
     return call.is_complete
 
 
-def _restore_attribute(cache: StatisticsCache, types: Types, context: CatalogContext, *args: Datum) -> bool:
-    call = _Call(cache, context)
+def _restore_attribute(types: Types, context: CatalogContext, *args: Datum) -> bool:
+    call = _Call(context)
     call.read_pairs(_OF_ATTRIBUTE, types, args)
     if (table := call.table()) is not None:
         call.change_column(table, clears=False)
     return call.is_complete
 
 
-def _clear_relation(cache: StatisticsCache, context: CatalogContext, schema: Datum, name: Datum) -> str:
-    call = _Call(cache, context, schemaname=schema, relname=name)
+def _clear_relation(context: CatalogContext, schema: Datum, name: Datum) -> str:
+    call = _Call(context, schemaname=schema, relname=name)
     if (table := call.table()) is not None:
         call.store(table, rows=0)
     return ""
 
 
-def _clear_attribute(cache: StatisticsCache, context: CatalogContext, *args: Datum) -> str:
-    call = _Call(
-        cache, context, **dict(zip(("schemaname", "relname", "attname", "inherited"), args, strict=True))
-    )
+def _clear_attribute(context: CatalogContext, *args: Datum) -> str:
+    call = _Call(context, **dict(zip(("schemaname", "relname", "attname", "inherited"), args, strict=True)))
     if (table := call.table()) is not None:
         call.change_column(table, clears=True)
     return ""
 
 
-def restore_functions(cache: StatisticsCache) -> Iterator[CatalogFunction]:
-    function = partial(CatalogFunction, strict=False, volatility="v", writes=True)
+def restore_functions() -> Iterator[CatalogFunction]:
+    function = partial(CatalogFunction, strict=False, volatility="v", writes=True, resolves_names=True)
     yield from added(
         18,
-        function(
-            "pg_restore_relation_stats",
-            (),
-            BOOL,
-            with_types(partial(_restore_relation, cache)),
-            variadic=ANY,
-        ),
-        function(
-            "pg_restore_attribute_stats",
-            (),
-            BOOL,
-            with_types(partial(_restore_attribute, cache)),
-            variadic=ANY,
-        ),
-        function("pg_clear_relation_stats", (TEXT, TEXT), VOID, partial(_clear_relation, cache)),
-        function(
-            "pg_clear_attribute_stats", (TEXT, TEXT, TEXT, BOOL), VOID, partial(_clear_attribute, cache)
-        ),
+        function("pg_restore_relation_stats", (), BOOL, with_types(_restore_relation), variadic=ANY),
+        function("pg_restore_attribute_stats", (), BOOL, with_types(_restore_attribute), variadic=ANY),
+        function("pg_clear_relation_stats", (TEXT, TEXT), VOID, _clear_relation),
+        function("pg_clear_attribute_stats", (TEXT, TEXT, TEXT, BOOL), VOID, _clear_attribute),
     )

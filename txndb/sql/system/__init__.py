@@ -27,6 +27,7 @@ from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
+from txndb.sql.statistics.restore import restore_functions
 from txndb.sql.system import (
     activity,
     buckets,
@@ -57,7 +58,7 @@ from txndb.sql.system import (
     triggers,
     views,
 )
-from txndb.sql.system.builtin import Builtins, Function, listed_since
+from txndb.sql.system.builtin import Builtins, described
 from txndb.sql.system.functions import function_functions, general_functions
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
@@ -112,6 +113,7 @@ def catalog_functions() -> list[CatalogFunction]:
         *publications.publication_functions(),
         *transactions.transaction_functions(),
         *statistics.statistics_functions(),
+        *restore_functions(),
         *sizes.size_functions(),
         *statements.statement_functions(),
         *table_statistics.counter_functions(),
@@ -130,11 +132,7 @@ def system_schemas() -> VirtualSchemas:
 def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames]:
     """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
-    builtins = Builtins(
-        Function(0, f.name, f.args, f.result.oid, "f", f.strict, "s", listed_since=listed_since(f))
-        for one in functions
-        for f in overloads_of(one)
-    )
+    builtins = Builtins(described(f) for one in functions for f in overloads_of(one))
     makers: dict[str, Maker] = {
         **_MAKERS,
         **information_schema_acl.MAKERS,

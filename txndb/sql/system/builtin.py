@@ -31,7 +31,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
-from txndb.sql.functions.definition import Builtin, Operator
+from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, WINDOW_FUNCTIONS
 from txndb.sql.parse.keywords import words
 from txndb.sql.system.extensions import member_namespace
@@ -233,6 +233,25 @@ class Function(msgspec.Struct, frozen=True):
 def listed_since(builtin: Builtin) -> int:
     """Return the `listed_since` of a built-in. The functions that earlier releases listed stay in every catalog."""
     return builtin.since_postgres if builtin.stored_since and builtin.since_postgres > 15 else 0
+
+
+def described(function: CatalogFunction) -> Function:
+    """Return the row of pg_proc for a function that reads the catalog. It has no oid yet."""
+    variadic = function.variadic.oid if function.variadic else 0
+    args = (*function.args, variadic) if variadic else function.args
+    since = listed_since(function)
+    volatility = function.volatility if since else "s"
+    return Function(
+        0,
+        function.name,
+        args,
+        function.result.oid,
+        "f",
+        function.strict,
+        volatility,
+        variadic,
+        listed_since=since,
+    )
 
 
 def _registered_functions() -> Iterator[Function]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -12,10 +13,14 @@ from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, Types, with_types
 from txndb.sql.system.lookup import rows_by
+from txndb.sql.system.objects import UTF8
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
+
+_BUILTIN_VERSION: Final = "1"
+"""The version of every collation of the provider `builtin`."""
 
 
 def all_collations(view: View) -> Iterator[tuple[str, str]]:
@@ -42,9 +47,9 @@ def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
 
 def pg_collation(view: View) -> Iterator[Row]:
     for own in view.catalog.collations(view.info.database_id):
-        row = _row(own.collation, view.postgres) | {
-            "collversion": icu.collator(own.locale).version if own.locale else None
-        }
+        row = _row(own.collation, view.postgres)
+        if own.locale:
+            row["collversion"] = icu.collator(own.locale).version
         yield row | {"collname": own.name, "collnamespace": own.schema_id, "collowner": own.owner_id}
 
 
@@ -54,8 +59,9 @@ def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
             "oid": one.oid,
             "collprovider": "b",
             "collisdeterministic": True,
-            "collencoding": -1,
+            "collencoding": -1 if one.builtin_locale == "C" else UTF8,
             "colllocale": one.builtin_locale,
+            "collversion": _BUILTIN_VERSION,
         }
     locale, _, rules = one.locale.partition(icu.RULES_MARK)
     is_default = one.name == DEFAULT.name
@@ -88,6 +94,8 @@ def _actual_version(context: CatalogContext, oid: int) -> str | None:
     row = rows_by(context, "pg_collation").get(oid)
     if row is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"collation with OID {oid} does not exist")
+    if row["collprovider"] == "b":
+        return _BUILTIN_VERSION
     locale = row.get("colliculocale") or row.get("colllocale")
     return icu.collator(locale).version if row["collprovider"] == "i" else None
 

@@ -216,9 +216,11 @@ def _identity(view: View, column: ColumnDesc) -> dict[str, Datum]:
     sequence = view.catalog.by_id(column.sequence_id) if column.identity else None
     if not isinstance(sequence, SequenceDesc):
         return {}
+    kind = {"is_identity": "YES", "identity_generation": "ALWAYS" if column.identity == "a" else "BY DEFAULT"}
+    if column.has_parent_identity:
+        return kind
     return {
-        "is_identity": "YES",
-        "identity_generation": "ALWAYS" if column.identity == "a" else "BY DEFAULT",
+        **kind,
         "identity_start": str(sequence.start),
         "identity_increment": str(sequence.increment),
         "identity_maximum": str(sequence.max_value),

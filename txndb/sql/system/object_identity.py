@@ -10,15 +10,25 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.system.lookup import full_path, is_visible, namespace_name, rows_by
 from txndb.sql.system.relations import Row, catalog_oid, read_relations
-from txndb.sql.types.core import DEFINITIONS, INT4, OID, TEXT, TEXT_ARRAY, SqlType, row_type
+from txndb.sql.types.core import (
+    ACLITEM,
+    DEFINITIONS,
+    INT4,
+    OID,
+    TEXT,
+    TEXT_ARRAY,
+    SqlType,
+    array_of,
+    row_type,
+)
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.text.strings import quote_ident
 
@@ -189,6 +199,12 @@ def _default_acl(context: CatalogContext, row: Row) -> Identity:
     return Identity("default acl", description, identity, [role, *schemas], [row["defaclobjtype"]])
 
 
+def _membership(context: CatalogContext, row: Row) -> Identity:
+    member, role = (rows_by(context, "pg_roles")[row[column]]["rolname"] for column in ("member", "roleid"))
+    description = f"membership of role {member} in role {role}"
+    return Identity("role membership", description, description, [], [])
+
+
 def _in_publication(context: CatalogContext, kind: str, member: Identity, publication_oid: int) -> Identity:
     name = rows_by(context, "pg_publication")[publication_oid]["pubname"]
     description = f"publication of {member.description} in publication {name}"
@@ -227,6 +243,7 @@ _CATALOGS: Final = {
     "pg_cast": _Catalog(_cast, ("cast",)),
     "pg_publication_rel": _Catalog(_published_table, ("publication relation",)),
     "pg_publication_namespace": _Catalog(_published_schema, ("publication namespace",)),
+    "pg_auth_members": _Catalog(_membership, ("role membership",)),
     "pg_default_acl": _Catalog(_default_acl, ("default acl",)),
     **{
         relation: _Catalog(partial(_part, kind, name, owner), (kind,))
@@ -263,7 +280,24 @@ _CATALOGS: Final = {
 }
 
 
+_ACL_COLUMNS: Final = {
+    "pg_class": "relacl",
+    "pg_database": "datacl",
+    "pg_language": "lanacl",
+    "pg_namespace": "nspacl",
+    "pg_proc": "proacl",
+    "pg_tablespace": "spcacl",
+    "pg_type": "typacl",
+}
+
+
+def _unsupported(relation: str) -> SqlError:
+    return sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"objects of {relation} are not supported")
+
+
 def _rows(context: CatalogContext, relation: str) -> dict[int, Row]:
+    if relation == "pg_auth_members" and context.info.postgres.major < 16:  # Its rows have no oids.
+        raise _unsupported(relation)
     return rows_by(context, relation.replace("pg_authid", "pg_roles"))
 
 
@@ -276,12 +310,22 @@ def _identify(context: CatalogContext, class_oid: int, oid: int, number: int) ->
     if relation is None:
         raise sql_error(SqlState.INTERNAL_ERROR, f"unrecognized object class: {class_oid}")
     if relation not in _CATALOGS:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"objects of {relation} are not supported")
+        raise _unsupported(relation)
     identify, types = _CATALOGS[relation]
     row = _rows(context, relation).get(oid)
     if row is not None and number and relation == "pg_class":
         return _column(context, oid, number) or f"{identify(context, row).type} column"
     return types[0] if row is None else identify(context, row)
+
+
+def _acl(context: CatalogContext, class_oid: int, oid: int, number: int) -> Datum:
+    """Implement `pg_get_acl`."""
+    relation = next((name for name in _ACL_COLUMNS if catalog_oid(name) == class_oid), None)
+    if relation is None:
+        return None
+    if relation == "pg_class" and number:
+        return rows_by(context, "pg_attribute", "attrelid", "attnum").get((oid, number), {}).get("attacl")
+    return rows_by(context, relation).get(oid, {}).get(_ACL_COLUMNS[relation])
 
 
 def _description(context: CatalogContext, class_oid: int, oid: int, number: int) -> str | None:
@@ -371,6 +415,7 @@ def identity_functions() -> Iterator[CatalogFunction]:
     address = (OID, OID, INT4)
     texts = TEXT_ARRAY
     yield CatalogFunction("pg_describe_object", address, TEXT, _description)
+    yield from added(18, CatalogFunction("pg_get_acl", address, array_of(ACLITEM), _acl))
     yield _of_record(
         "pg_identify_object", address, _identity, type=TEXT, schema=TEXT, name=TEXT, identity=TEXT
     )

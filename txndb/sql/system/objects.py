@@ -305,18 +305,22 @@ def _with_statistics_target(row: Row, postgres: PostgresVersion) -> Row:
     return {**row, "attstattarget": None} if postgres.major >= 17 and is_unset else row
 
 
-def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterator[Row]:
-    """List the columns of an index. An expression is named like an output column, and repeated names get a number."""
+def index_attribute_names(catalog: Catalog, table: TableDesc, index: IndexDesc) -> list[str]:
+    """Name the columns of an index. An expression is named like an output column, and repeated names get a number."""
     names: list[str] = []
     for at, column in enumerate(map(table.column_at, (*index.columns, *index.include))):
         stem = column.name
         if column.hidden and column.generated is not None and column.generated.tree is not None:
-            stem = output_name(Restorer(view.catalog, table).syntax(column.generated)).replace(
-                "?column?", "expr"
-            )
+            stem = output_name(Restorer(catalog, table).syntax(column.generated)).replace("?column?", "expr")
         candidates = (f"{stem}{number or ''}" for number in range(at + 1))
         names.append(next(name for name in candidates if name not in names))
-        row = {**_column(view, index.id, column), "attname": names[-1], "attnum": at + 1}
+    return names
+
+
+def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterator[Row]:
+    names = index_attribute_names(view.catalog, table, index)
+    for at, column in enumerate(map(table.column_at, (*index.columns, *index.include))):
+        row = {**_column(view, index.id, column), "attname": names[at], "attnum": at + 1}
         if at >= len(index.columns):
             row["attcollation"] = 0
         elif collation := _key_option(table, index, "indcollation", at):
@@ -701,7 +705,8 @@ def _operator_on(table: TableDesc, position: int, symbol: str) -> int:
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
     parent = table_of(view.catalog, key.table_id)
     index = parent.referenced_index(key.referenced, key.has_period)
-    equalities = [_operator_on(parent, position, "=") for position in key.referenced]
+    symbols = ["="] * (len(key.referenced) - 1) + ["&&" if key.has_period else "="]
+    operators = list(map(partial(_operator_on, parent), key.referenced, symbols))
     return {
         "oid": key.id,
         "conname": key.name,
@@ -718,7 +723,7 @@ def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
         "confmatchtype": key.match,
         "conkey": [p + 1 for p in key.columns],
         "confkey": [p + 1 for p in key.referenced],
-        **dict.fromkeys(("conpfeqop", "conppeqop", "conffeqop"), equalities),
+        **dict.fromkeys(("conpfeqop", "conppeqop", "conffeqop"), operators),
         "confdelsetcols": [p + 1 for p in key.delete_columns] or None,
     }
 

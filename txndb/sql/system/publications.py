@@ -14,7 +14,9 @@ from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.publications import (
     identity_index,
+    lineage_of,
     may_be_member,
+    only_truncates_roots,
     published_as,
     published_columns,
     restriction_of,
@@ -24,7 +26,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.lookup import rows_by
 from txndb.sql.system.relations import Row, View, handle
-from txndb.sql.types.core import BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
+from txndb.sql.types.core import ANY, BOOL, INT2VECTOR, OID, PG_NODE_TREE, RECORD, REGCLASS, TEXT
 
 _UNRESTRICTED: Final = PublishedTable(id=0, table_id=0)
 
@@ -104,10 +106,42 @@ def filter_text(
     return definition_sql(context, member.row_filter, table_of(context.catalog, table_id), pretty)
 
 
-def _tables_of(context: CatalogContext, name: str) -> list[tuple[Datum, ...]]:
+def _publication_named(context: CatalogContext, name: str) -> PublicationDesc:
     publication = context.catalog.publication(context.info.database_id, name)
     if publication is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'publication "{name}" does not exist')
+    return publication
+
+
+def _tables_of_several(context: CatalogContext, names: str | list[Datum]) -> list[tuple[Datum, ...]]:
+    """Implement the newer pg_get_publication_tables, which takes a name or a VARIADIC array of names.
+
+    It leaves out the partitions whose changes another of the publications sends as those of an ancestor.
+    """
+    catalog = context.catalog
+    publications = [
+        _publication_named(context, str(name)) for name in (names if isinstance(names, list) else [names])
+    ]
+    found = [
+        (publication, table, member)
+        for publication in publications
+        for table, member in _published_tables(catalog, publication)
+    ]
+    renaming_ids = {table.id for publication, table, _ in found if not only_truncates_roots(publication)}
+    return [
+        (
+            publication.id,
+            table.id,
+            [column.position + 1 for column in published_columns(publication, table)] or None,
+            _filter_handle(publication, member),
+        )
+        for publication, table, member in found
+        if not any(ancestor.id in renaming_ids for ancestor in lineage_of(catalog, table)[1:])
+    ]
+
+
+def _tables_of(context: CatalogContext, name: str) -> list[tuple[Datum, ...]]:
+    publication = _publication_named(context, name)
     return [
         (table.id, _column_numbers(member), _filter_handle(publication, member))
         for table, member in _published_tables(context.catalog, publication)
@@ -129,6 +163,8 @@ def _identity_index(context: CatalogContext, oid: int) -> int | None:
 
 def publication_functions() -> Iterator[CatalogFunction]:
     columns = ((OID, "relid"), (INT2VECTOR, "attrs"), (PG_NODE_TREE, "qual"))
-    yield CatalogFunction("pg_get_publication_tables", (TEXT,), RECORD, _tables_of, columns=columns)
+    name = "pg_get_publication_tables"
+    newer = CatalogFunction(name, (ANY,), RECORD, _tables_of_several, columns=((OID, "pubid"), *columns))
+    yield CatalogFunction(name, (TEXT,), RECORD, _tables_of, columns=columns, newer_form=newer)
     yield CatalogFunction("pg_relation_is_publishable", (REGCLASS,), BOOL, _is_publishable)
     yield CatalogFunction("pg_get_replica_identity_index", (REGCLASS,), REGCLASS, _identity_index)

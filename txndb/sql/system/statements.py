@@ -3,28 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from math import sqrt
-from typing import Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementCounts, StatementFilter, StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.catalog.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.system.relations import Row, View, packer, read_relations
+from txndb.sql.system.relations import Relation, Row, View, packer, read_relations
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, VOID, type_by_oid
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-
-_VIEW: Final = next(one for one in read_relations() if one.name == "pg_stat_statements")
 
 
 def pg_stat_statements(view: View) -> Iterator[Row]:
     totals: dict[StatementKey, StatementCounts] = {}
-    for report in wait(view.info.backend.statements.reports()):
+    reports = wait(view.info.backend.statements.reports())
+    for report in reports:
         for key, counts in report.entries:
             totals.setdefault(key, StatementCounts()).add(counts)
+    reset_at = min(report.reset_us for report in reports) - UNIX_EPOCH_US
     may = view.info.acl_checker(view.catalog)
     sees_all = may.acts_for(READ_ALL_STATS_ID)
     for key, counts in totals.items():
@@ -43,6 +44,8 @@ def pg_stat_statements(view: View) -> Iterator[Row]:
             "mean_exec_time": mean_us / 1000,
             "stddev_exec_time": sqrt(max(0.0, counts.squares / counts.calls - mean_us * mean_us)) / 1000,
             "rows": counts.rows,
+            "stats_since": reset_at,
+            "minmax_stats_since": reset_at,
         }
 
 
@@ -52,9 +55,9 @@ def pg_stat_statements_info(view: View) -> Iterator[Row]:
     yield {"dealloc": sum(report.evictions for report in reports), "stats_reset": reset_us - UNIX_EPOCH_US}
 
 
-def _listed(context: CatalogContext, with_text: bool) -> list[tuple[Datum, ...]]:
+def _listed(relation: Relation, context: CatalogContext, with_text: bool) -> list[tuple[Datum, ...]]:
     rows = pg_stat_statements(View(context.catalog.tracking(None), context.info, ()))
-    return list(map(packer(_VIEW), rows if with_text else ({**row, "query": None} for row in rows)))
+    return list(map(packer(relation), rows if with_text else ({**row, "query": None} for row in rows)))
 
 
 def _reset(context: CatalogContext, *chosen: int) -> str:
@@ -63,8 +66,16 @@ def _reset(context: CatalogContext, *chosen: int) -> str:
     return ""
 
 
+def _listing_function(postgres: PostgresVersion) -> CatalogFunction:
+    relation = next(one for one in read_relations(postgres.major) if one.name == "pg_stat_statements")
+    columns = tuple((type_by_oid(column.type_oid), column.name) for column in relation.columns)
+    return CatalogFunction(
+        relation.name, (BOOL,), RECORD, partial(_listed, relation), columns=columns, volatility="v"
+    )
+
+
 def statement_functions() -> Iterator[CatalogFunction]:
-    f = partial(CatalogFunction, volatility="v")
-    columns = tuple((type_by_oid(column.type_oid), column.name) for column in _VIEW.columns)
-    yield f("pg_stat_statements", (BOOL,), RECORD, _listed, columns=columns)
-    yield f("pg_stat_statements_reset", (OID, OID, INT8), VOID, _reset, optional=3)
+    yield replace(_listing_function(POSTGRES_15), newer_form=_listing_function(POSTGRES_18))
+    yield CatalogFunction(
+        "pg_stat_statements_reset", (OID, OID, INT8), VOID, _reset, optional=3, volatility="v"
+    )

@@ -17,7 +17,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import ColumnStatistics, TableSummary, has_histogram
 from txndb.sql.catalog.virtual import CatalogContext, Rows, SessionInfo
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.system.objects import schema_name
+from txndb.sql.system.objects import index_attribute_names, schema_name
 from txndb.sql.system.relations import Relation, Row, View
 from txndb.sql.types import text_formatter
 from txndb.sql.types.context import SEQUENTIAL, ScanTarget
@@ -77,6 +77,13 @@ def _attributes(view: View) -> Iterator[_Attribute]:
                         yield _Attribute(table, index, at + 1, column, False, found[column.position])
 
 
+def _attribute_name(view: View, one: _Attribute) -> str:
+    """Return pg_stats.attname. pg_dump 18 looks up that of an index expression in pg_attribute."""
+    if isinstance(one.relation, IndexDesc) and view.postgres.major >= 18:
+        return index_attribute_names(view.catalog, one.table, one.relation)[one.number - 1]
+    return one.column.name
+
+
 def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] | None, list[str] | None]:
     """Return the most common values, their frequencies and the histogram."""
     type_ = column_type(one.column)
@@ -109,7 +116,7 @@ def pg_stats(view: View) -> Iterator[Row]:
             yield {
                 "schemaname": schema_name(view, table.schema_id),
                 "tablename": one.relation.name,
-                "attname": one.column.name,
+                "attname": _attribute_name(view, one),
                 "inherited": one.inherited,
                 "null_frac": _real(found.null_fraction),
                 "avg_width": found.width,

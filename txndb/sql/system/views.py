@@ -124,6 +124,8 @@ def pg_settings(view: View) -> Iterator[Row]:
             continue
         value, default = parameters.described(key)
         low, high = one.values if one.type in ("integer", "real") else (None, None)
+        if key == "server_version_num":
+            low = high = value
         yield {
             "name": one.name,
             "setting": value,
@@ -135,7 +137,7 @@ def pg_settings(view: View) -> Iterator[Row]:
             "min_val": low,
             "max_val": high,
             "enumvals": one.choices or None,
-            "boot_val": one.default,
+            "boot_val": view.info.postgres.defaults.get(key, one.default),
             "reset_val": default,
             "pending_restart": False,
         }

@@ -20,7 +20,7 @@ from txndb.sql.types import icu
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""
-NEWER_COLLATIONS: Final = {"pg_c_utf8": 811, "pg_unicode_fast": 6448, "unicode": 963}
+NEWER_COLLATIONS: Final = {"pg_c_utf8": 811, "pg_unicode_fast": 6411, "unicode": 963}
 """The oids of the collations that PostgreSQL 16 to 18 added."""
 FULL_CASE_LOCALE: Final = "PG_UNICODE_FAST"
 BUILTIN_LOCALES: Final = {

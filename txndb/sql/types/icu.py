@@ -27,6 +27,7 @@ RULES_CHARS_MAX: Final = 10_000
 _DEFAULT: Final = -1
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
     "u_getVersion": (None, ctypes.c_char_p),
+    "u_getUnicodeVersion": (None, ctypes.c_char_p),
     "ucol_open": (_POINTER, ctypes.c_char_p, ctypes.POINTER(_INT)),
     "ucol_close": (None, _POINTER),
     "ucol_getRules": (_POINTER, _POINTER, ctypes.POINTER(_INT)),
@@ -70,6 +71,11 @@ def _read_version(function: str, *arguments: object) -> str:
     version = ctypes.create_string_buffer(4)
     _functions()[function](*arguments, version)
     return ".".join(map(str, version.raw[:2] + version.raw[2:].rstrip(b"\0")))
+
+
+def unicode_version() -> str | None:
+    """Return the version of Unicode that the library implements, or None if it is not installed."""
+    return _read_version("u_getUnicodeVersion") if is_installed() else None
 
 
 def library_fingerprint() -> str:

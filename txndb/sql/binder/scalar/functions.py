@@ -329,6 +329,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     st.may_write |= found.writes
     st.needs_own_transaction |= found.uses_transaction or (volatility == "v" and name != "nextval")
     st.reads_catalog |= found.reads_catalog and volatility == "s"
+    st.resolves_names |= found.resolves_names
     called = fn if found.with_env else with_session
     if volatility == "s":
         called = untracked(called)
@@ -532,6 +533,8 @@ def bind_set(
     name = call.name[-1]
     found = st.virtual.find_function(name, len(given))
     if found is not None and found.columns:
+        if found.newer_form and st.info.postgres.major >= 18 and call.pos and st.resolver is None:
+            found = found.newer_form
         return CATALOG_ROWS, (_catalog_call(st, name, given, found),), _catalog_columns(found, given)
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)

@@ -17,8 +17,8 @@ from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.sequences.cache import Counter, SequenceCache
-from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.types.core import BOOL, INT8, OID, REGCLASS
+from txndb.sql.functions.definition import CatalogFunction, added
+from txndb.sql.types.core import BOOL, INT8, OID, RECORD, REGCLASS
 
 
 class SequenceState:
@@ -167,6 +167,17 @@ def _last_value(context: CatalogContext, oid: int) -> int | None:
     return counter.last_value if counter.is_called else None
 
 
+def _sequence_data(context: CatalogContext, oid: int) -> list[tuple[int | None, bool | None]]:
+    """Implement pg_get_sequence_data. pg_dump calls it for all sequences, so what it cannot read is NULL."""
+    sequence = by_oid(context, oid)
+    if not isinstance(sequence, SequenceDesc) or not context.info.acl_checker(context.catalog).has(
+        sequence, SELECT
+    ):
+        return [(None, None)]
+    (counter,) = wait(_state(context).cache.read([sequence]))
+    return [(counter.last_value, counter.is_called)]
+
+
 def _setval(context: CatalogContext, oid: int, value: int) -> int:
     return _setval_called(context, oid, value, True)
 
@@ -205,5 +216,7 @@ def sequence_functions() -> Iterator[CatalogFunction]:
     yield f("setval", (REGCLASS, INT8), INT8, _setval)
     yield f("setval", (REGCLASS, INT8, BOOL), INT8, _setval_called)
     yield f("pg_sequence_last_value", (REGCLASS,), INT8, _last_value)
+    columns = (INT8, "last_value"), (BOOL, "is_called")
+    yield from added(18, f("pg_get_sequence_data", (REGCLASS,), RECORD, _sequence_data, columns=columns))
     yield f("pg_sequence_next", (OID,), INT8, lambda *args: _counter(*args).last_value)
     yield f("pg_sequence_called", (OID,), BOOL, lambda *args: _counter(*args).is_called)
