@@ -1,7 +1,7 @@
-"""Sends the statements of PostgreSQL's regression tests to PostgreSQL 15 and to one txndb node, and compares answers.
+"""Sends the statements of PostgreSQL's regression tests to PostgreSQL and to one txndb node, and compares answers.
 
-DIRECTORY is `src/test/regress` in PostgreSQL 15's source. Each file runs on a fresh copy of the common tables. Rows are
-compared as text, and their order counts only if the statement contains ORDER BY.
+DIRECTORY is `src/test/regress` in the source of the chosen version, as which the node then behaves. Each file runs on a
+fresh copy of the common tables. Rows are compared as text, and their order counts only if the statement has ORDER BY.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from regress_scripts import RECONNECT, SETUP, Statement, read_statements, scheduled_files
-from support.postgres import temporary_postgres
+from support.postgres import behaving_as, temporary_postgres
 from support.transactions import execute
 
 from txndb.errors.sqlstate import SqlState
@@ -169,14 +169,17 @@ def compare(
             yield outcome
 
 
-def run_files(directory: Path, names: Sequence[str], log: TextIO) -> Counter[Outcome]:
+def run_files(directory: Path, names: Sequence[str], log: TextIO, version: int) -> Counter[Outcome]:
     indexes = [
         index for index in read_statements(directory, "create_index") if COMMON_INDEXES.match(index.text)
     ]
-    with temporary_postgres() as postgres, tempfile.TemporaryDirectory(prefix="txndb-regress-") as home:
+    with (
+        temporary_postgres(version) as postgres,
+        tempfile.TemporaryDirectory(prefix="txndb-regress-") as home,
+    ):
         template = Path(home, "template")
         copy = Path(home, "copy")
-        with LocalCluster(template, 1) as cluster:
+        with LocalCluster(template, 1, behaving_as(version)) as cluster:
             for url in (postgres, cluster.nodes[0].url):
                 execute(url, f"CREATE DATABASE {DATABASE}")
             setup = [*read_statements(directory, SETUP), *indexes]
@@ -190,7 +193,7 @@ def run_files(directory: Path, names: Sequence[str], log: TextIO) -> Counter[Out
             statements = [
                 statement for statement in read_statements(directory, name) if statement not in indexes
             ]
-            with LocalCluster(copy, 1) as cluster:
+            with LocalCluster(copy, 1, behaving_as(version)) as cluster:
                 counts = Counter(
                     compare(name, statements, postgres=postgres, txndb=cluster.nodes[0].url, log=log)
                 )
@@ -207,15 +210,21 @@ def main() -> None:
     parser.add_argument("directory", type=Path, metavar="DIRECTORY")
     parser.add_argument("files", nargs="*", help="names such as `join`; by default all")
     parser.add_argument("--log", type=Path, required=True, help="the file that receives the differences")
+    parser.add_argument(
+        "--postgres", type=int, choices=(15, 18), default=15, help="the version of PostgreSQL"
+    )
+    parser.add_argument("--every", type=int, default=1, metavar="N", help="run only every Nth file")
     options = parser.parse_args()
     if not (options.directory / "parallel_schedule").is_file():
         parser.error(f"{options.directory} is not PostgreSQL's directory src/test/regress")
     scheduled = scheduled_files(options.directory)
     if unknown := set(options.files) - set(scheduled):
         parser.error(f"the file {min(unknown)} does not exist or is left out")
-    names = options.files or scheduled
+    if options.every < 1:
+        parser.error("--every must be at least 1")
+    names = (options.files or scheduled)[:: options.every]
     with options.log.open("w", encoding="utf-8") as log:
-        totals = run_files(options.directory, names, log)
+        totals = run_files(options.directory, names, log, options.postgres)
     print(f"{len(names) + 1} files, including the setup, have {totals.total():,} statements.\n")
     print("| Outcome | Statements | Share |\n|---|---|---|")
     for outcome in Outcome:

@@ -16,10 +16,16 @@ from pathlib import Path
 import psycopg
 
 from support.delay import delayed
-from tests.support.postgres.server import NOT_INSTALLED, find_postgres, postgres_servers, temporary_postgres
+from tests.support.postgres.server import (
+    NOT_INSTALLED,
+    behaving_as,
+    find_postgres,
+    postgres_servers,
+    temporary_postgres,
+)
 from txndb.testing.cluster import HOST
 
-__all__ = ["NOT_INSTALLED", "find_postgres", "postgresql", "program", "temporary_postgres"]
+__all__ = ["NOT_INSTALLED", "behaving_as", "find_postgres", "postgresql", "program", "temporary_postgres"]
 
 STANDBYS = ("standby1", "standby2")
 SETTINGS = f"""
