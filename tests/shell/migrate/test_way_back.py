@@ -12,8 +12,10 @@ pytestmark = pytest.mark.process
 ERRORS = "SELECT 1 FROM pg_stat_subscription_stats WHERE apply_error_count > 0"
 
 
-def test_way_back_delivers_writes_under_forced_row_security_and_truncations(databases):
+@pytest.mark.parametrize("compatibility", ["postgres15", "postgres18"])
+def test_way_back_delivers_writes_under_forced_row_security_and_truncations(databases, compatibility):
     source, target = databases
+    sql(target, f"ALTER DATABASE db SET txndb.compatibility = {compatibility}")
     for url in databases:
         sql(url, "CREATE ROLE app")
     sql(

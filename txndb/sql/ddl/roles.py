@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.role_dependencies import role_dependencies
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.catalog.descriptors import (
@@ -182,6 +183,7 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
 async def drop_role(c: DdlContext, node: DropRole) -> str:
     c.needs("changes of roles", node.pos)
     must_manage(c, plain_role(0, ""), "drop")
+    dropped_ids = {role.id for role in map(c.catalog.role, node.names) if role is not None}
     for name in node.names:
         if name in (CURRENT_USER, SESSION_USER, "public"):
             raise sql_error(
@@ -190,11 +192,12 @@ async def drop_role(c: DdlContext, node: DropRole) -> str:
         if node.if_exists and c.catalog.role(name) is None:
             c.note(f'role "{name}" does not exist, skipping')
         else:
-            _drop(c, find_role(c, name))
+            _drop(c, find_role(c, name), dropped_ids)
     return "DROP ROLE"
 
 
-def _drop(c: DdlContext, role: RoleDesc) -> None:
+def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
+    """Drop one of the roles `dropped_ids`. Since PostgreSQL 16, it must not be the grantor of what remains."""
     if role.id in (c.info.role_id, c.info.session_role_id):
         raise sql_error(SqlState.OBJECT_IN_USE, "current user cannot be dropped")
     must_manage(c, role, "drop")
@@ -211,6 +214,12 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
             database = c.catalog.descriptors[getattr(found, "database_id", home_id)]
             elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
             reasons += [elsewhere or str(one) for one in role_dependencies(found) if one.role_id == role.id]
+        elif c.info.postgres.major >= 16 and found.id not in dropped_ids:
+            reasons += [
+                f"privileges for membership of role {found.name} in role {role_name(c.catalog, one.role_id)}"
+                for one in found.memberships
+                if one.grantor_id == role.id and one.role_id not in dropped_ids
+            ]
     if reasons:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
         raise sql_error(

@@ -147,6 +147,13 @@ def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: 
         _revoke_dependents(c, role, member.id, cascade=node.cascade)
 
 
+def revoke_granted_by(c: DdlContext, grantor_ids: set[int]) -> None:
+    """Revoke the memberships that these roles have granted, for DROP OWNED."""
+    for member in c.catalog.roles():
+        if grants := [one for one in member.memberships if one.grantor_id in grantor_ids]:
+            _replace_grants(c, member, grants, [])
+
+
 def _revoke_dependents(c: DdlContext, role: RoleDesc, grantor_id: int, *, cascade: bool) -> None:
     """Revoke the grants of a grantor that has lost the option ADMIN, or raise 2BP01 without `cascade`."""
     if _holds_admin(c, grantor_id, role.id):

@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
 )
 from txndb.sql.ddl.acl.grants import grant_options, with_default
+from txndb.sql.ddl.acl.memberships import revoke_granted_by
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_acls
@@ -77,6 +78,8 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
         c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade
     )
     store_acls(c, [left for found in _dependents(c, ids) if (left := _strip_roles(c, found, ids)) != found])
+    if c.info.postgres.major >= 16:
+        revoke_granted_by(c, ids)
     return "DROP OWNED"
 
 
