@@ -42,7 +42,7 @@ SUBJECTS = {
     "Access privileges": "acl",
     "Aggregates": "aggregates statistics ordered_sets",
     "Window functions": "window",
-    "Other functions": "extensions hashes uuids",
+    "Other functions": "column_size extensions hashes uuids",
 }
 CATEGORIES = {
     "N": "number",
@@ -313,7 +313,8 @@ def system_tables():
             ", ".join(
                 code(relation.name)
                 for relation in tables
-                if relation.schema == schema and (relation.rows is no_rows) == is_empty
+                if relation.schema == schema
+                and (relation.rows is no_rows and not relation.stored_rows) == is_empty
             )
             for is_empty in (False, True)
         )

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from decimal import Decimal
+from pathlib import Path
 from uuid import UUID
 
 import psycopg
@@ -172,3 +173,12 @@ def test_prepared_statement_sees_enum_labels_renamed_by_another_session(url: str
         with pytest.raises(psycopg.errors.InvalidTextRepresentation):
             conn.execute("SELECT %s::level", ["calm"], prepare=True)
         conn.execute("DROP TYPE level")
+
+
+def test_psql_imports_lists_and_exports_a_large_object(url: str, tmp_path: Path) -> None:
+    """libpq calls the functions with the FunctionCall message."""
+    data = bytes(range(256)) * 200
+    (tmp_path / "in").write_bytes(data)
+    script = f"\\lo_import {tmp_path}/in note\n\\lo_list\n\\lo_export :LASTOID {tmp_path}/out\n\\lo_unlink :LASTOID\n"
+    assert psql(url, script, "-q", "-A", "-t").endswith("|root|note\n")
+    assert (tmp_path / "out").read_bytes() == data

@@ -55,7 +55,7 @@ def test_pipeline_is_rolled_back_when_the_server_rejects_a_function_call_protoco
     function_call = b"F" + (4 + 4 + 2 + 2 + 2).to_bytes(4, "big") + bytes(10)
     assert summarize(one.put(batch("INSERT INTO t VALUES (1, 1)"), function_call)) == [
         "INSERT 0 1",
-        "0A000",
+        "42883",
         "I",
     ]
     assert summarize(one.put(frontend.query("INSERT INTO t VALUES (2, 2)"))) == ["INSERT 0 1", "I"]

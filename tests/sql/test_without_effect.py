@@ -80,7 +80,7 @@ A parser action is a function that builds the syntax node for a grammar rule. `n
 action, and `action.name` in one action.
 """
 UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *subscription* *replication*
-    *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
+    *seclabel* pg_event_trigger pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
     pg_shmem_allocations* pg_aios pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
 """Name patterns of the system relations that are always empty because they describe features that txndb lacks."""
@@ -206,7 +206,8 @@ def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
 
 
 def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_feature() -> None:
-    empty = {table.name for table in system_schemas().tables(POSTGRES_18) if table.rows is no_rows}
+    tables = system_schemas().tables(POSTGRES_18)
+    empty = {table.name for table in tables if table.rows is no_rows and not table.stored_rows}
     known = [*declared("relations"), *UNSUPPORTED]
     assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
     for one in declarations()["catalog"].values():

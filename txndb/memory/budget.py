@@ -58,6 +58,7 @@ class MemoryKind(StrEnum):
     SAVEPOINTS = "savepoints"
     NOTIFICATIONS = "notifications"
     ADVISORY_LOCKS = "advisory locks"
+    LARGE_OBJECTS = "large objects"
     DEFINITIONS = "definitions"
     NETWORK = "network buffers"
     BACKUP = "backup"

@@ -22,6 +22,7 @@ import msgspec
 
 from txndb.encoding.generated import define
 from txndb.pgwire.framing import (
+    HEADER_BYTES,
     Decoder,
     Framer,
     Malformed,
@@ -142,6 +143,11 @@ def _wide_row_encoder(encoders: tuple[Encoder, ...]) -> RowsEncoder:
 
 
 @lru_cache(maxsize=1024)
+def function_call_response(data_row: bytes) -> bytes:
+    """Build a FunctionCallResponse with the only value of an encoded DataRow."""
+    return message(b"V", data_row[HEADER_BYTES + 2 :])
+
+
 def command_complete(tag: str) -> bytes:
     """Build CommandComplete. It is cached because the same few tags recur."""
     return message(b"C", zstring(tag))

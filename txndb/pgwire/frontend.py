@@ -8,8 +8,9 @@ Invariants:
 1. The first message has no type byte and is at most `STARTUP_BYTES_MAX` bytes long. After an SSLRequest or a
    GSSENCRequest, the next message has that form too. The parser expects type bytes only after a `Startup`.
 2. Every message has a length limit (see invariant 1 of `framing`). Query and Parse are limited by the node's
-   `statement_bytes` and `message_bytes`, and Bind and CopyData by `message_bytes`. Sync, Flush, CopyDone and Terminate
-   must be empty. `UNTRUSTED_BYTES_MAX` limits the other types, and every type until `trust_peer()` is called.
+   `statement_bytes` and `message_bytes`, and Bind, FunctionCall and CopyData by `message_bytes`. Sync, Flush, CopyDone
+   and Terminate must be empty. `UNTRUSTED_BYTES_MAX` limits the other types, and every type until `trust_peer()` is
+   called.
 3. Memory is never allocated on the basis of a count in a message body. Each counted item must actually be present.
 """
 
@@ -161,7 +162,12 @@ class CopyFail(msgspec.Struct, frozen=True):
 
 
 class FunctionCall(msgspec.Struct, frozen=True):
-    """The obsolete fast-path call. It is parsed only so that it can be refused without losing synchronisation."""
+    """Calls a function by its oid, as drivers do for large objects. The format codes are as in `Bind`."""
+
+    function_oid: int
+    argument_formats: tuple[int, ...]
+    arguments: list[bytes | None]
+    result_format: int
 
 
 class Terminate(msgspec.Struct, frozen=True):
@@ -191,7 +197,6 @@ _SYNC: Final = Sync()
 _FLUSH: Final = Flush()
 _COPY_DONE: Final = CopyDone()
 _TERMINATE: Final = Terminate()
-_FUNCTION_CALL: Final = FunctionCall()
 _USUAL_FORMATS: Final = {b"\0\0": (), b"\0\1\0\0": (TEXT,), b"\0\1\0\1": (BINARY,)}
 _RUN_PORTAL: Final[list[FrontendMessage | Malformed]] = [Describe("P", ""), Execute("", 0), _SYNC]
 _RUN_PORTAL_BYTES: Final = b"D\0\0\0\6P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\4"
@@ -248,6 +253,17 @@ def _bind(data: bytes, at: int, stop: int) -> FrontendMessage:
     return Bind(portal, statement, param_formats, params, result_formats)
 
 
+def _function_call(data: bytes, at: int, stop: int) -> FrontendMessage:
+    function_oid = unpack_u32(data, at)[0]
+    argument_formats, at = _formats(data, at + 4)
+    arguments, at = read_values(data, at, stop)
+    result_format = unpack_i16(data, at)[0]
+    must_end(at + 2, stop)
+    if result_format not in (TEXT, BINARY):
+        raise ValueError("unsupported format code")
+    return FunctionCall(function_oid, argument_formats, arguments, result_format)
+
+
 def _target(data: bytes, at: int, stop: int) -> tuple[str, str]:
     kind = data[at : at + 1].decode()
     if kind not in ("S", "P"):
@@ -290,12 +306,12 @@ _DECODERS: Final[dict[int, Decoder[FrontendMessage]]] = {
     ord("d"): lambda data, at, stop: CopyData(data[at:stop]),
     ord("c"): lambda data, at, stop: _COPY_DONE,
     ord("f"): _copy_fail,
-    ord("F"): lambda data, at, stop: _FUNCTION_CALL,
+    ord("F"): _function_call,
     ord("X"): lambda data, at, stop: _TERMINATE,
     ord("p"): lambda data, at, stop: Password(data[at:stop]),
 }
 
-_SMALL: Final = dict.fromkeys(map(ord, "DECfFp"), UNTRUSTED_BYTES_MAX)
+_SMALL: Final = dict.fromkeys(map(ord, "DECfp"), UNTRUSTED_BYTES_MAX)
 _EMPTY: Final = dict.fromkeys(map(ord, "SHcX"), 4)
 
 
@@ -304,7 +320,7 @@ def _length_limits(message_bytes: int, statement_bytes: int) -> dict[int, int]:
     message, including the statement name and the string terminators.
     """
     statements = dict.fromkeys(map(ord, "QP"), min(statement_bytes, message_bytes))
-    return {**statements, **dict.fromkeys(map(ord, "Bd"), message_bytes), **_SMALL, **_EMPTY}
+    return {**statements, **dict.fromkeys(map(ord, "BFd"), message_bytes), **_SMALL, **_EMPTY}
 
 
 _LENGTH_LIMITS: Final = _length_limits(limits.MESSAGE_BYTES_MAX, limits.STATEMENT_BYTES_MAX)

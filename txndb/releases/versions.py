@@ -189,3 +189,9 @@ class Since:
     """Descriptors may have the properties that PostgreSQL 16 to 18 added (`ddl.newer_properties`)."""
     LONG_CANCEL_KEYS: Final = 16
     """The nodes of a machine forward cancel requests with the long keys of protocol 3.2."""
+    LARGE_OBJECTS: Final = 16
+    """Each database has a hidden index with its large objects, which backups include."""
+    TEMPLATE_COPIES: Final = 16
+    """CREATE DATABASE copies the objects and rows of its template."""
+    CATALOG_TYPE_COLUMNS: Final = 16
+    """Columns may be declared as `regclass`, the similar types and `"char"`, and RESTORE renumbers their values."""

@@ -117,6 +117,9 @@ PROCESSOR_TIME_SHARE: Final = 0.1
 REFERENCE: Final = "reference"
 """The operator action that tests reference tables (`txndb.sim.operators.references`)."""
 REFERENCE_SHARE: Final = 0.1
+TEMPLATE: Final = "template"
+"""The operator action that copies the database of the bank workload (`txndb.sim.operators.templates`)."""
+TEMPLATE_SHARE: Final = 0.4
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
@@ -372,6 +375,7 @@ def draw_options(
 
     if sql and (colocates or DATABASE in allowed):
         options = _with_reference_table(options, always=colocates)
+    options = _with_template_copies(options) if sql and DATABASE in allowed else options
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
     return _with_regions(options, used) if sql else options
 
@@ -469,6 +473,22 @@ def _with_reference_table(options: WorldOptions, *, always: bool) -> WorldOption
         options,
         database_kinds=options.database_kinds + (REFERENCE,) * max(1, len(options.database_kinds) // 2),
         database_every_us=min(options.database_every_us, 400_000),
+    )
+
+
+def _with_template_copies(options: WorldOptions) -> WorldOptions:
+    """Copy the database in some runs of the bank workload. Like any snapshot, a copy needs clocks in their bound."""
+    is_possible = (
+        options.workload == "bank"
+        and options.first_version >= Since.TEMPLATE_COPIES
+        and options.real_time_holds
+    )
+    if not is_possible or derive(options.seed, TEMPLATE).random() >= TEMPLATE_SHARE:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (TEMPLATE,) * max(1, len(options.database_kinds) // 2),
+        database_every_us=min(options.database_every_us, 600_000),
     )
 
 

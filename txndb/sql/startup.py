@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, RoleDesc, recorded
 from txndb.sql.catalog.postgres_versions import COMPATIBILITY
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.ddl.newer_properties import lost_in_older_dumps
@@ -40,6 +42,11 @@ async def open_session(
             SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" is not permitted to log in'
         )
     found = catalog.database(database)
+    if found is None and services.kv.version_in_use >= Since.RECORDED_OPTIONS:
+        if database == TEMPLATE1:
+            await _store_template1(services)
+            return await open_session(services, user, database, options)
+        found = BUILT_IN_TEMPLATES.get(database)
     if found is None:
         raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{database}" does not exist')
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
@@ -77,6 +84,15 @@ def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
         message = f"the dump changes or leaves out {'; '.join(lost)}"
         hint = f"Use {info.application_name} 18 with PGOPTIONS='-c {COMPATIBILITY}=postgres18'."
         session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
+
+
+async def _store_template1(services: SqlServices) -> None:
+    """Store `template1` for its first session. Any statement that alters it does that."""
+    session = await open_maintenance_session(services, "first use of template1")
+    try:
+        await session.execute(f"ALTER DATABASE {TEMPLATE1} IS_TEMPLATE true")
+    finally:
+        await session.close()
 
 
 async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:

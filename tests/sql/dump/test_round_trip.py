@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres.server import behaving_as
-from tests.support.sql.dumps import SCRIPTS, Client, definitions, restored, rows, run
+from tests.support.sql.dumps import SCRIPT, SCRIPTS, Client, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -132,3 +132,22 @@ def test_dumps_keep_reference_tables(txndb_url: str) -> None:
     assert rows(second) == expected
     places = "SELECT tablename, tablespace FROM pg_tables WHERE schemaname = 'public' ORDER BY 1"
     assert run("psql", second, "-XAtc", places).split() == [b"products|txndb_reference", b"sales|"]
+
+
+@pytest.mark.process
+def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: str, txndb_url: str) -> None:
+    script = b"""SELECT lo_from_bytea(7, repeat('ab', 20000)::bytea), lo_create(8); COMMENT ON LARGE OBJECT 7 IS 'note';
+        GRANT SELECT ON LARGE OBJECT 7 TO PUBLIC"""
+    query = "SELECT oid, lomacl, md5(lo_get(oid)), obj_description(oid, 'pg_largeobject') FROM pg_largeobject_metadata"
+    here = restored(txndb_url, "objects", script)
+    expected = run("psql", here, "-XAtc", query)
+    for form in ("plain", "custom"):
+        there = restored(postgres_url, f"objects_{form}", run("pg_dump", here, f"--format={form}"))
+        here = restored(txndb_url, form, run("pg_dump", there, f"--format={form}"))
+        assert run("psql", here, "-XAtc", query) == expected
+    template = restored(txndb_url, "everything", SCRIPT)
+    run("psql", txndb_url, "-Xc", "CREATE DATABASE copied TEMPLATE everything")
+    copy = template.replace("/everything", "/copied")
+    model = definitions(template), rows(template)
+    run("psql", txndb_url, "-Xc", "DROP DATABASE everything")
+    assert (definitions(copy), rows(copy)) == model

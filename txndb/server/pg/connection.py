@@ -67,13 +67,14 @@ from txndb.server.pg.startup import (
 )
 from txndb.server.pg.statements import RecentStatements, Statement
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
-from txndb.sql.bridge import CannotWaitError, bridged
+from txndb.sql.bridge import CannotWaitError, bridged, interruptible
 from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.replication.commands import StartReplication, is_command
 from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
+from txndb.sql.session.function_calls import prepare_call
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.routing import Route
@@ -602,6 +603,10 @@ class PgConnection:
 
     async def _bind_with_domains(self, message: frontend.Bind, statement: Statement) -> None:
         """Bind parameters that were declared as domains, after checking their constraints."""
+        self._add_portal(message, statement, await self._checked_parameters(message, statement))
+
+    async def _checked_parameters(self, message: frontend.Bind, statement: Statement) -> Sequence[Datum]:
+        """Decode parameters of any type and size, and check the constraints of their domains."""
         session = self._session
         assert session is not None
         decoded: list[Datum] = []
@@ -611,7 +616,11 @@ class PgConnection:
 
         async with session.current_names():
             await session.run_interruptibly(partial(decode))
-        self._add_portal(message, statement, await checked_for_bind(session, statement.prepared, decoded))
+        return (
+            await checked_for_bind(session, statement.prepared, decoded)
+            if statement.prepared.constrained
+            else decoded
+        )
 
     def _bind(self, message: frontend.Bind) -> None:
         session = self._session
@@ -976,7 +985,7 @@ class PgConnection:
     async def _on_malformed(self, message: Malformed) -> None:
         if message.fatal:
             self._end_with(message.error)
-        if message.kind == "Q":  # a simple query is not followed by Sync: it is answered on its own
+        if message.kind in ("Q", "F"):  # No Sync follows a simple query or a function call.
             await self._fail_without_sync(message.error)
             return
         raise message.error
@@ -996,10 +1005,30 @@ class PgConnection:
     def _on_unexpected(self, message: ClientMessage) -> None:
         raise ProtocolError(f"unexpected message: {type(message).__name__}")
 
-    async def _on_function_call(self, message: ClientMessage) -> None:
-        await self._fail_without_sync(
-            sql_error(SqlState.FEATURE_NOT_SUPPORTED, "fast-path function calls are not supported")
-        )
+    async def _on_function_call(self, message: frontend.FunctionCall) -> None:
+        try:
+            response = await self._call_function(message)
+        except Exception as error:  # noqa: BLE001 - see invariant 6
+            await self._simple_error(self._statement_error(error))
+        else:
+            await self._stream_notices()
+            self._out.append(response)
+        self._send_ready()
+
+    async def _call_function(self, message: frontend.FunctionCall) -> bytes:
+        """Run a FunctionCall, which ends an implicit transaction as a simple query does. Return the response."""
+        session = self._session
+        assert session is not None
+        prepared = await prepare_call(session, message.function_oid, len(message.arguments))
+        statement = Statement(frontend.Parse("", prepared.text, ()), prepared, self._server.codecs)
+        bind = frontend.Bind("", "", message.argument_formats, message.arguments, (message.result_format,))
+        values = await self._checked_parameters(bind, statement)
+        result = await session.run(prepared.source, values)
+        await session.sync()
+        shape = statement.shape(bind.result_formats, session)
+        assert shape is not None
+        data_row: bytes = await interruptible(partial(shape.encode, result.rows))
+        return backend.function_call_response(data_row)
 
 
 Handler = Callable[[PgConnection, Any], Awaitable[None] | None]

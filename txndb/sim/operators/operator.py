@@ -9,6 +9,7 @@
 - It exercises COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`).
 - It moves tables into a group and out of it (`txndb.sim.operators.colocation`).
 - It writes to a reference table while other nodes read it (`txndb.sim.operators.references`).
+- It copies the database as a template, and writes large objects (`txndb.sim.operators.templates`).
 - It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
   (`txndb.sim.operators.jobs`).
 
@@ -41,6 +42,7 @@ from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
 from txndb.sim.operators.streams.consumer import StreamActor
 from txndb.sim.operators.subscriber import Subscriber
+from txndb.sim.operators.templates import TemplateActor
 from txndb.sim.options import (
     COLOCATE,
     FEED_KINDS,
@@ -50,6 +52,7 @@ from txndb.sim.options import (
     SHARD,
     STREAM,
     SUBSCRIPTION,
+    TEMPLATE,
     WorldOptions,
 )
 from txndb.sim.schedule import Schedule
@@ -61,7 +64,7 @@ STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
 SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
-COLOCATION_CLIENT, REFERENCE_CLIENT = 55_000, 57_000
+COLOCATION_CLIENT, REFERENCE_CLIENT, TEMPLATE_CLIENT = 55_000, 57_000, 58_500
 """The client numbers that the operator's actions use."""
 
 
@@ -93,6 +96,7 @@ class Operator:
         self._sharder = Sharder(client, SHARD_CLIENT, trace, problem)
         self._colocator = Colocator(client, COLOCATION_CLIENT, trace, problem)
         self._references = ReferenceActor(client, REFERENCE_CLIENT, trace, problem)
+        self._templates = TemplateActor(hosts, client, TEMPLATE_CLIENT, trace, problem)
         self._schedule = schedule
         self._trace = trace
         self._workload = workload
@@ -117,6 +121,7 @@ class Operator:
             SHARD: self._sharder.act,
             COLOCATE: self._colocator.act,
             REFERENCE: self._references.act,
+            TEMPLATE: self._templates.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
@@ -136,6 +141,8 @@ class Operator:
             await self._stream.set_up(client)
         if self._options.subscribes:
             await self._subscriber.set_up()
+        if TEMPLATE in self._options.database_kinds:
+            await self._templates.set_up(client)
         if COLOCATE in self._options.database_kinds:
             await self._colocator.set_up(client, derive(self._options.seed, "colocation"))
         # This comes last, so that its tables are not put into the group.
@@ -182,6 +189,7 @@ class Operator:
             await self._stream.check(client)
         await self._backups.check()
         await self._jobs.check()
+        await self._templates.check()
         if self._feed is not None:
             await self._feed.check(client)
         problems = await self._race.check(client)

@@ -31,6 +31,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import Timestamp, physical_us
+from txndb.releases.versions import Since
 from txndb.sql.backup.encryption import NONCE_BYTES, BackupKey, Derivation, Keyring
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
@@ -135,6 +136,11 @@ class Manifest(msgspec.Struct, kw_only=True):
 
     def file_name(self, number: int, run: int) -> str:
         return f"{self.name}/{number:06d}{f'-{run}' if run > 1 else ''}.data"
+
+    @property
+    def has_large_objects(self) -> bool:
+        """Whether the backup includes the hidden index with the large objects of each of its databases."""
+        return self.cluster_version >= Since.LARGE_OBJECTS and not self.target.tables
 
     @property
     def file_names(self) -> list[str]:

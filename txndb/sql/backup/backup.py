@@ -186,6 +186,7 @@ class BackupCopy:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
         tables: list[TableDesc] = []
+        large_objects: set[IndexLocation] = set()
         temporary: set[int] = set()
         async for page in self._snapshot.history(*BACKED_UP, Period(self._backup.since, True)):
             kept = []
@@ -199,6 +200,8 @@ class BackupCopy:
                     continue
                 if isinstance(found, TableDesc):
                     tables.append(found)
+                if isinstance(found, DatabaseDesc) and self._backup.has_large_objects:
+                    large_objects.add(found.large_object_location)
                 if (
                     isinstance(found, RoleDesc) and target.databases
                 ):  # only a cluster's backup restores logins
@@ -209,4 +212,6 @@ class BackupCopy:
                 if self._is_file_full():
                     await self._end_file()
         copied = copied_tables(target, tables)
-        return sorted({index for table in tables if table.id in copied for index in table.locations})
+        return sorted(
+            {index for table in tables if table.id in copied for index in table.locations} | large_objects
+        )

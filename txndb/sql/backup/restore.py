@@ -7,6 +7,7 @@ becomes the newer version.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -18,8 +19,10 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
+from txndb.sql.backup.stored_ids import large_object_roles, renumber_columns, renumber_large_objects
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
 from txndb.sql.catalog.key_versions import needs_key_check, with_local_keys_rejected
+from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key, sequence_key, take_block
@@ -30,6 +33,8 @@ from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.storage.history import Version
 
 PAGES_SENT: Final = 4
+OBJECTS_AT_ONCE: Final = 50
+"""Other tasks get a turn after this many descriptors have been renumbered, which takes some milliseconds."""
 Writes = list[tuple[bytes, bytes | None]]
 
 
@@ -61,10 +66,31 @@ class RestoreCheckpoint(msgspec.Struct, frozen=True):
 
 
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[IndexLocation, IndexLocation]:
-    """Map the indexes of the selected tables to their new ids."""
+    """Map the indexes of the selected tables, and those with large objects, to their new ids."""
     tables = [one for one in selection.made.values() if isinstance(one, TableDesc)]
     ids = {**ids, **selection.standing}
-    return {old: renumbered(old, lambda i: ids.get(i, i)) for table in tables for old in table.locations}
+    locations = [location for table in tables for location in table.locations]
+    locations += [database.large_object_location for database in selection.with_large_objects]
+    return {old: renumbered(old, lambda i: ids.get(i, i)) for old in locations}
+
+
+def moved_key(old: IndexLocation, new: IndexLocation, key: bytes) -> bytes:
+    """Return the key that an entry of the index `old` has in its copy, or nothing if the entry is not copied."""
+    # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
+    return b"" if key == old.prefixes[0] else new.absolute(old.relative(key))
+
+
+async def create_objects(
+    c: DdlContext, selection: Selection, ids: Mapping[int, int], min_rowid: int = 0
+) -> None:
+    """Store the descriptors of the selected objects under their new ids. `min_rowid` is the floor of new row ids."""
+    selected = list(selection.made.values())
+    for first in range(0, len(selected), OBJECTS_AT_ONCE):
+        batch = [
+            renumbered(one, lambda i: ids.get(i, i)) for one in selected[first : first + OBJECTS_AT_ONCE]
+        ]
+        c.apply([_with_min_rowid(one, min_rowid) for one in batch] if min_rowid else batch)
+        await asyncio.sleep(0)
 
 
 async def assign_ids(
@@ -73,7 +99,11 @@ async def assign_ids(
     """Map the ids in the backup to newly allocated ids, for the objects that the restore creates. Entries that are
     already in `assigned` are kept.
     """
-    used = {i for one in selection.made.values() for i in (one.id, *ids_in(one))}
+    used = {database.large_objects_id for database in selection.with_large_objects}
+    for count, one in enumerate(selection.made.values(), 1):
+        used.update((one.id, *ids_in(one)))
+        if count % OBJECTS_AT_ONCE == 0:
+            await asyncio.sleep(0)
     old = sorted(used - selection.standing.keys() - assigned.keys())
     first = await allocate(len(old)) if old else 0
     return {**assigned, **{one: first + at for at, one in enumerate(old)}}
@@ -88,6 +118,7 @@ class Restore:
         self._archive = archive
         self._chain = chain
         self._at = at
+        self.has_large_objects = chain[-1].has_large_objects
         self._system: dict[bytes, bytes] = {}
 
     async def read_catalog(self, virtual: VirtualSchemas) -> Catalog:
@@ -103,17 +134,24 @@ class Restore:
     async def publish(self, c: DdlContext, selection: Selection, new_ids: Mapping[int, int]) -> None:
         """Create the selected objects, whose rows have been copied."""
         before = c.catalog
+        for database in selection.filled:
+            if not await LargeObjectStore(database).is_empty(c.txn):
+                message = f'database "{database.name}" already exists, and has large objects'
+                raise sql_error(SqlState.DUPLICATE_DATABASE, message)
+        for role_id in await large_object_roles(c.txn, selection, {**new_ids, **selection.standing}):
+            selection.add_role(role_id)
+        ids = await assign_ids(selection, new_ids, c.new_ids) | selection.standing
         c.apply(selection.changed)
-        made = list(selection.made.values())
-        ids = {**new_ids, **selection.standing}
         min_rowid = await self._advance_rowid_counter(c)
-        for one in made:
+        for one in selection.made.values():
             if (counter := self._system.get(sequence_key(one.id))) is not None:
                 c.txn.put(sequence_key(ids[one.id]), counter)
-        c.apply([_with_min_rowid(renumbered(one, lambda i: ids.get(i, i)), min_rowid) for one in made])
+        await create_objects(c, selection, ids, min_rowid)
         for _, restored in c.catalog.changes_since(before):
             if isinstance(restored, TableDesc):
                 await _check_collated_keys(c, restored)
+        await renumber_columns(c, selection, ids)
+        await renumber_large_objects(c.txn, selection, ids)
         store_changes(c, before)
 
     async def _advance_rowid_counter(self, c: DdlContext) -> int:
@@ -175,10 +213,8 @@ class Restore:
 
 
 def _moved_rows(then: _AsOf, page: bytes, old: IndexLocation, new: IndexLocation) -> Writes:
-    checkpoint_key = old.prefixes[0]
-    # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
     rows = then.of(decode_page(page))
-    return [(new.absolute(old.relative(key)), value) for key, value in rows if key != checkpoint_key]
+    return [(new_key, value) for key, value in rows if (new_key := moved_key(old, new, key))]
 
 
 async def _check_collated_keys(c: DdlContext, table: TableDesc) -> None:

@@ -1,4 +1,4 @@
-"""Decides which objects of a backup RESTORE creates, and for which ones it uses an existing object instead.
+"""Decides which objects of a backup or template are created, and for which ones an existing object is used instead.
 
 Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
 sequence that a table needs is created unless one of that name exists. Roles and tablespaces are matched by
@@ -14,9 +14,11 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
 from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
     CollationDesc,
     DatabaseDesc,
     Descriptor,
@@ -34,6 +36,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 
@@ -41,9 +44,12 @@ from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 class Selection:
     """The objects to restore from the backup's catalog `source` into the cluster's catalog `here`."""
 
-    def __init__(self, source: Catalog, here: Catalog) -> None:
-        self._source = source
+    def __init__(self, source: Catalog, here: Catalog, *, has_large_objects: bool) -> None:
+        self.source = source
         self._here = here
+        self._has_large_objects = has_large_objects
+        self.filled: list[DatabaseDesc] = []
+        """The existing databases, without any objects in the catalog, into which whole databases are restored."""
         self.made: dict[int, Descriptor] = {}
         """The descriptors to create. They still have their ids from the backup."""
         self.standing = {role.id: own.id for role in source.roles() if (own := here.role(role.name))}
@@ -53,10 +59,17 @@ class Selection:
         self.changed: list[Descriptor] = []
         """The existing descriptors that the restore changes."""
 
+    @property
+    def with_large_objects(self) -> list[DatabaseDesc]:
+        """The databases whose large objects are copied."""
+        return [
+            one for one in self.made.values() if isinstance(one, DatabaseDesc) and self._has_large_objects
+        ]
+
     def add_shared_objects(self) -> None:
         """Add the roles and tablespaces that the cluster lacks, and restore the settings of the other roles."""
-        self._add_tablespaces(self._source.tablespaces())
-        for role in self._source.roles():
+        self._add_tablespaces(self.source.tablespaces())
+        for role in self.source.roles():
             if (own := self._here.role(role.name)) is None:
                 self.made[role.id] = role
             else:
@@ -67,19 +80,20 @@ class Selection:
         created as NOLOGIN.
         """
 
-        def add(named: int) -> int:
-            role = self._source.descriptors.get(named)
-            if isinstance(role, RoleDesc) and named not in self.standing:
-                self.made.setdefault(named, plain_role(named, role.name))
-            return named
-
         for one in list(self.made.values()):
-            renumbered(one, add)
+            renumbered(one, self.add_role)
+
+    def add_role(self, named: int) -> int:
+        """Add the role with this id, if it is one that the cluster lacks. Return the id."""
+        role = self.source.descriptors.get(named)
+        if isinstance(role, RoleDesc) and named not in self.standing:
+            self.made.setdefault(named, plain_role(named, role.name))
+        return named
 
     def _add_tablespaces(self, needed: Iterable[Descriptor]) -> None:
         """Add the tablespaces among `needed`, and those of the tables among them, unless the cluster has them."""
         for one in needed:
-            found = self._source.by_id(one.group.id) if isinstance(one, TableDesc) and one.group else one
+            found = self.source.by_id(one.group.id) if isinstance(one, TableDesc) and one.group else one
             if not isinstance(found, TablespaceDesc):
                 continue
             own = self._here.tablespace(found.name)
@@ -106,16 +120,69 @@ class Selection:
                     hint=hint,
                 )
             self.standing[database.id] = own.id
+            self.filled.append(own)
             for one in contents:
-                if (restored := self._source.extension(database.id, one.name)) is not None:
+                if (restored := self.source.extension(database.id, one.name)) is not None:
                     self.standing[restored.id] = one.id
         self.made[database.id] = replace(database, name=name)
-        self.made |= {one.id: _as_restored(one) for one in self._source.contents(database.id)}
-        self._add_tablespaces(self._source.tables(database.id))
+        self.made |= {one.id: _as_restored(one) for one in self.source.contents(database.id)}
+        self._add_tablespaces(self.source.tables(database.id))
+
+    def add_template(self, template: DatabaseDesc, database: DatabaseDesc) -> None:
+        """Add the contents of a template in the same cluster, for a new database.
+
+        As in PostgreSQL, that leaves out temporary objects, subscriptions, and the settings, privileges and comment of
+        the database itself.
+        """
+        self.standing[template.id] = database.id
+        self.made[template.id] = replace(
+            database,
+            id=template.id,
+            default_acls=template.default_acls,
+            public_owner_id=template.public_owner_id,
+            public_dropped=template.public_dropped,
+            public_acl=template.public_acl,
+            large_objects_id=template.large_objects_id,
+            has_large_object_comments=template.has_large_object_comments,
+        )
+        contents = self.source.contents(template.id)
+        temporary = {one.id for one in contents if temporary_schema_of(self.source, one)}
+        for one in contents:
+            yield_point()
+            if one.id in temporary or isinstance(one, SubscriptionDesc):
+                continue
+            if temporary and not temporary.isdisjoint(referenced_ids(one)):
+                raise sql_error(
+                    SqlState.OBJECT_IN_USE,
+                    f'source database "{template.name}" is being accessed by other users',
+                    detail=f'"{one.name}" depends on a temporary object.',
+                )
+            if isinstance(one, TableDesc):
+                one.refuse_lost_data()
+            self.made[one.id] = one
+        self._add_tablespaces(list(self.made.values()))
+
+    def id_of_unselected(self, old_id: int) -> int:
+        """Return the id of the object that stands for one which is not copied, or 0 if there is none.
+
+        That is the relation, type or schema of the same name in the target database. In a template, an id stays.
+        """
+        if self.source is self._here or old_id == PUBLIC_SCHEMA_ID:
+            return old_id
+        old = self.source.descriptors.get(old_id)
+        database_id = self.standing.get(getattr(old, "database_id", 0))
+        own: Descriptor | None = None
+        if database_id and isinstance(old, SchemaDesc):
+            own = self._here.schema(old.name, database_id)
+        elif database_id and isinstance(old, TypeDesc):
+            own = self._here.type(database_id, old.name, self.id_of_unselected(old.schema_id))
+        elif database_id and isinstance(old, TableDesc | ViewDesc | SequenceDesc):
+            own = self._here.relation(database_id, old.name, self.id_of_unselected(old.schema_id))
+        return 0 if own is None else own.id
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """Add tables, which all belong to one database."""
-        if self._source.default_collation(tables[0].database_id) != into.collation:
+        if self.source.default_collation(tables[0].database_id) != into.collation:
             message = (
                 f'database "{into.name}" has a different default collation than the database in the backup'
             )
@@ -129,7 +196,7 @@ class Selection:
         chosen = {table.id for table in tables}
         for table in tables:
             for parent_id in sorted({*table.parent_ids} - chosen):
-                table = without_parent(self._source, table, parent_id)
+                table = without_parent(self.source, table, parent_id)
             for key in table.foreign_keys:
                 if key.table_id not in chosen and not skip_foreign_keys:
                     raise sql_error(
@@ -141,7 +208,7 @@ class Selection:
                 table, foreign_keys=tuple(key for key in table.foreign_keys if key.table_id in chosen)
             )
         self.made |= {
-            s.id: s for s in self._source.sequences(tables[0].database_id) if s.owner_table_id in chosen
+            s.id: s for s in self.source.sequences(tables[0].database_id) if s.owner_table_id in chosen
         }
         for one in list(self.made.values()):
             self._add_needs(one, into.id)
@@ -152,8 +219,8 @@ class Selection:
         names = [
             EXTENSIONS_BY_ID[used].name for used in sorted(referenced_ids(one) & EXTENSIONS_BY_ID.keys())
         ]
-        extensions = [self._source.extension(getattr(one, "database_id", 0), name) for name in names]
-        for needed in (*map(self._source.by_id, ids_in(one)), *extensions):
+        extensions = [self.source.extension(getattr(one, "database_id", 0), name) for name in names]
+        for needed in (*map(self.source.by_id, ids_in(one)), *extensions):
             if needed is None:
                 continue
             if needed.id in self.made or needed.id in self.standing or isinstance(needed, RoleDesc):

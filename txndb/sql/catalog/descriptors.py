@@ -61,6 +61,7 @@ DEFAULTDB_ID: Final = 100
 POSTGRES_DB_ID: Final = 101
 ROOT_ROLE_ID: Final = 10
 POSTGRES_ROLE_ID: Final = 102
+LARGE_OBJECTS_ID: Final = 105
 DATABASE_OWNER_ID: Final = 6171
 """The role `pg_database_owner`."""
 PUBLIC: Final = 0
@@ -890,6 +891,14 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     recorded: Recorded = ()
     collation: Collation | None = None
     """The database's default collation, or None if text sorts by code point."""
+    large_objects_id: int = LARGE_OBJECTS_ID
+    """The id of the hidden index that holds the large objects. A restore fills a new one."""
+    has_large_object_comments: bool = False
+    """Whether a large object has ever had a comment. Until then, queries of comments need not read storage."""
+
+    @property
+    def large_object_location(self) -> IndexLocation:
+        return IndexLocation(self.id, self.large_objects_id)
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):

@@ -8,7 +8,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from txndb.sql.catalog.definitions import Definition, renumbered_oid
-from txndb.sql.catalog.descriptors import FIRST_USER_ID, Descriptor
+from txndb.sql.catalog.descriptors import FIRST_USER_ID, ColumnDesc, Descriptor
+from txndb.sql.types.core import names_objects, type_by_oid
 
 T = TypeVar("T")
 _IDS: Final = ("id", "uses")
@@ -16,6 +17,11 @@ _IDS: Final = ("id", "uses")
 
 def holds_ids(field: str) -> bool:
     return field in _IDS or field.endswith(("_id", "_ids", "_oid"))
+
+
+def holds_object_names(column: ColumnDesc) -> bool:
+    """Whether a column's values contain ids of objects, because they are or include a type such as `regclass`."""
+    return names_objects(type_by_oid(column.type_oid)) or any(map(holds_object_names, column.fields))
 
 
 def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:

@@ -7,7 +7,7 @@ and the session's state, and are not stored.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import msgspec
 
 from txndb.errors import InternalError
+from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
@@ -30,6 +31,7 @@ from txndb.sql.catalog.activity import (
 from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
+from txndb.sql.catalog.open_objects import OpenObjects
 from txndb.sql.catalog.planner_settings import PlannerSettings
 from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
@@ -39,7 +41,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
-from txndb.txn.api import Txn
+from txndb.txn.api import ReadView, Txn
 
 
 class SessionParameters(Protocol):
@@ -143,7 +145,12 @@ class RunningTransaction(Protocol):
     table_events: list[Any]
     explicit: bool
     reads_snapshots: bool
+    open_objects: OpenObjects
 
+    @property
+    def cluster_version(self) -> int: ...
+    def statement_view(self) -> ReadView: ...
+    def write_txn(self, command: str) -> Txn: ...
     @property
     def has_yielded(self) -> bool: ...
     def forbid_yield(self) -> None: ...
@@ -155,6 +162,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     """The services that exist only in a running session."""
 
     env: EvalContext
+    holdings: Holdings
     identity: RoleSwitcher
     inbox: NotifyInbox
     locks: SessionLocks
@@ -295,6 +303,8 @@ class VirtualColumn(msgspec.Struct, frozen=True):
 
 
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Datum, ...]]]
+StoredRows = Callable[[Catalog, SessionInfo, ReadView, int | None], AsyncIterator[list[tuple[Datum, ...]]]]
+"""Yields batches of rows from storage. Given an oid, it may leave out those that have another in their first column."""
 
 
 INTERNAL: Final = "txndb_internal"
@@ -322,6 +332,8 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Datum, ...]]]] | None = None
     """An async function that produces the rows instead of `rows`, for a table whose data must be awaited."""
+    stored_rows: StoredRows | None = None
+    """The source of further rows, which follow those of `rows` and are too many to hold in memory."""
     may_wait: bool = False
     """Whether `rows` may pause or wait for I/O, and so must run on a greenlet (`txndb.sql.bridge`)."""
     extension: str = ""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
+from txndb.sql.backup.template import copy_template
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
@@ -119,6 +120,8 @@ async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
     tag = STATEMENTS[type(node)].name
+    if isinstance(node, ast.CreateDatabase):  # A long copy must not depend on the session's kind of snapshot.
+        block.set_isolation("serializable", session.context.info.postgres)
     block.write_txn(tag)
     await block.catch_up()
     await wait_for_other_index_builds(session, block, node, tag)
@@ -133,6 +136,9 @@ async def _ddl_in(
         fired = await before_truncate(c, node)
         c = await context()
     outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
+    if c.unfilled is not None:
+        await copy_template(c, *c.unfilled, session.services.sequences, session.services.statistics.cache)
+        outcome.catalog = c.catalog
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
@@ -140,6 +146,7 @@ async def _ddl_in(
         session.services.disk_reserve.check(c, node, block.catalog, outcome.catalog)
         _count_definitions(session, block, outcome.catalog)
         block.set_catalog(outcome.catalog)
+    if outcome.catalog is not None or c.has_changed_large_objects:
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
         await run_after_checks(fired)

@@ -17,6 +17,7 @@ from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.databases import store_template
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.roles import must_manage
 from txndb.sql.parse import ast
@@ -112,6 +113,7 @@ async def alter_settings(
     async def change(used: Block) -> Result:
         c = await ddl_context(session, used, tag)
         c.needs("settings of databases and roles", node.pos)
+        await store_template(c, node.database or "")
         owner, role_id = _owner(c, node)
         fixed = set() if c.acl_checker.superuser else set(GUARDED) - {ROLE}
         if name and name.lower() in {*fixed, AUTHORIZATION}:

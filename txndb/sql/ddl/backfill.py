@@ -346,11 +346,17 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
 
 
 async def rewrite_table(
-    c: DdlContext, old: TableDesc, new: TableDesc, change: Transform | None = None
+    c: DdlContext,
+    old: TableDesc,
+    new: TableDesc,
+    change: Transform | None = None,
+    *,
+    computed: Sequence[IndexDesc] | None = None,
 ) -> None:
     """Rewrite a table: copy all rows of `old` into the primary and secondary indexes of `new`.
 
     `change`, if given, transforms each batch of rows on the way. The indexes of `old` are marked for deletion.
+    With `computed`, only the expressions of those indexes are evaluated, and `change` must supply the other values.
     """
     # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
@@ -358,7 +364,7 @@ async def rewrite_table(
     target = TableCodec(replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
     entries = NewEntries(target, indexes, c.x)
-    complete = computing(c, new, bind_index_columns(c, new, finished))
+    complete = computing(c, new, bind_index_columns(c, new, finished if computed is None else computed))
 
     async def fill(rows: list[Row]) -> None:
         if change is not None:

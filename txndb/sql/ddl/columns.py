@@ -59,7 +59,7 @@ from txndb.sql.executor.table import Row
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
-from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
+from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, reads_names
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
@@ -121,10 +121,10 @@ async def _with_sequence(
 def _is_for_each_row(column: ColumnDesc, default: Expr) -> bool:
     """Return whether ADD COLUMN must write the default into each row, instead of storing it once in the descriptor.
 
-    This is so for a volatile default; for a user-defined type, whose stored text could not be parsed without the
+    This is so for a volatile default; for a user-defined or reg* type, whose text could not be parsed without the
     catalog; and for a domain, whose constraints may only fail if the table has rows.
     """
-    return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
+    return is_volatile(default) or reads_names(column_type(column)) or bool(column.domain_id)
 
 
 def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:

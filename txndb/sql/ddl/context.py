@@ -34,6 +34,7 @@ from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
+from txndb.sql.catalog.templates import TemplateSnapshot
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import place_of
 from txndb.sql.executor.context import ExecContext
@@ -78,6 +79,9 @@ class DdlContext:
     """The objects that CASCADE dropped. One NOTICE reports them at the end."""
     unbuilt: list[tuple[int, int]] = field(default_factory=list)
     """The (table id, index id) of each index to backfill after the commit."""
+    unfilled: tuple[TemplateSnapshot, DatabaseDesc] | None = None
+    """A template, and the new database into which it is still to be copied before the commit."""
+    has_changed_large_objects: bool = False
 
     def __post_init__(self) -> None:
         self.catalog: Catalog = self.x.catalog

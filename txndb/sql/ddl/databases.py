@@ -1,24 +1,32 @@
-"""CREATE DATABASE, and the form of ALTER DATABASE that changes options such as CONNECTION LIMIT."""
+"""CREATE DATABASE, and the forms of ALTER DATABASE that rename one or change options such as CONNECTION LIMIT."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, RetryError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
+from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding
+from txndb.sql.catalog.postgres_versions import POSTGRES_15
+from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
+from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE0, TEMPLATE1, TemplateSnapshot
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.collations import builtin_locale
 from txndb.sql.ddl.colocation import named_group
+from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import given_options, record
 from txndb.sql.ddl.role_names import find_role
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.acl import Grant
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.keywords import words
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, FULL_CASE_LOCALE, icu_locale
@@ -32,6 +40,13 @@ _OPTIONS: Final = _ALTERABLE | words(
 _CHOICES: Final = {"strategy": ("wal_log", "file_copy"), "locale_provider": ("libc", "icu", "builtin")}
 _CLIENT_ENCODINGS: Final = words("BIG5 GB18030 GBK JOHAB SHIFT_JIS_2004 SJIS UHC")
 _UTF8_NUMBER: Final = "6"
+_COLLATION_OPTIONS: Final = words("locale lc_collate icu_locale locale_provider builtin_locale icu_rules")
+_LOCALE_COLUMNS: Final = ("datcollate", "datctype", "datlocprovider", "daticulocale", "daticurules")
+PERMANENT_DATABASES: Final = ("defaultdb", "postgres")
+"""These databases can be neither dropped nor renamed, because clients connect to them by default."""
+SESSION_END_WAIT_S: Final = 5.0
+"""How long RENAME waits for the sessions of a database to end, as in PostgreSQL."""
+SESSION_END_POLL_S: Final = 0.1
 
 
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
@@ -41,16 +56,9 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
         return "CREATE DATABASE"
     role = find_role(c, given.get("owner", ""))
     c.acl_checker.must_be_member(role)
-    template = c.catalog.database(name := given.get("template", "template1"))
-    if template is None and name not in ("template0", "template1"):
+    template = c.catalog.database(name := given.get("template", TEMPLATE1))
+    if template is None and name not in BUILT_IN_TEMPLATES:
         raise sql_error(SqlState.INVALID_CATALOG_NAME, f'template database "{name}" does not exist')
-    contents = c.catalog.dependents(template.id) if template else []
-    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
-    if len(extensions) < len(contents):
-        hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, "copying a template database is not supported", hint=hint
-        )
     tablespace = given.get("tablespace")
     if named_group(c, tablespace) is not None or tablespace == REFERENCE_TABLESPACE:
         hint = f"Run ALTER DATABASE {node.name} SET default_tablespace afterwards."
@@ -69,11 +77,82 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             )
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
-    made = DatabaseDesc(await c.new_ids(1 + len(extensions)), node.name, role.id)
-    c.apply([_with_access(c, _with_locale(c, made, given), given)])
-    numbered = enumerate(extensions, made.id + 1)
-    c.apply([replace(one, id=at, database_id=made.id, listed=False) for at, one in numbered])
+    made = _with_access(
+        c, _with_locale(c, DatabaseDesc(await c.new_ids(1), node.name, role.id), given), given
+    )
+    if template is None:
+        c.apply([made])
+    elif c.kv.version_in_use >= Since.TEMPLATE_COPIES:
+        await _create_from_template(c, template, made, given)
+    else:
+        await _create_from_empty_template(c, template, made)
     return "CREATE DATABASE"
+
+
+async def _create_from_template(
+    c: DdlContext, template: DatabaseDesc, database: DatabaseDesc, given: dict[str, str]
+) -> None:
+    """Create a database that is still empty, and take the snapshot from which the caller fills it."""
+    view = c.kv.snapshot()
+    loaded = await load_resolved(c.virtual, view, await read_version(view), c.catalog.tracking(None))
+    catalog = loaded.tracking(None)
+    if catalog.by_id(template.id) != template:
+        raise RetryError("the catalog changed while the statement ran")
+    has_large_objects = not await LargeObjectStore(template).is_empty(view)
+    is_empty = not has_large_objects and all(
+        isinstance(one, ExtensionDesc) for one in catalog.contents(template.id)
+    )
+    # Earlier releases let everyone use an empty template, and with any locale.
+    is_open_to_all = recorded(template).get("datistemplate") or (is_empty and c.info.postgres is POSTGRES_15)
+    if not (is_open_to_all or c.acl_checker.owns(template)):
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to copy database "{template.name}"'
+        )
+    if _COLLATION_OPTIONS.isdisjoint(given):
+        inherited = dict(copied(template.recorded, *_LOCALE_COLUMNS)) | recorded(database, "datctype")
+        database = record(c, replace(database, collation=template.collation), **inherited)
+    elif database.collation != template.collation and not is_empty:
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            "new collation is incompatible with the collation of the template database",
+            hint="Use the same collation as in the template database, or use template0 as template.",
+        )
+    c.apply([database])
+    c.unfilled = TemplateSnapshot(view, catalog, template, has_large_objects), database
+
+
+async def _create_from_empty_template(c: DdlContext, template: DatabaseDesc, database: DatabaseDesc) -> None:
+    """Before `Since.TEMPLATE_COPIES`, create a database with its template's extensions, and refuse other contents."""
+    contents = c.catalog.dependents(template.id)
+    extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
+    if len(extensions) < len(contents):
+        c.needs("copies of a template database", version=Since.TEMPLATE_COPIES)
+    c.apply([database])
+    for extension in extensions:
+        c.apply([replace(extension, id=await c.new_ids(1), database_id=database.id, listed=False)])
+
+
+async def store_template(c: DdlContext, name: str) -> None:
+    """Store `template0` or `template1` as an ordinary database, unless there is one of that name."""
+    if (
+        name in BUILT_IN_TEMPLATES
+        and c.kv.version_in_use >= Since.RECORDED_OPTIONS
+        and not c.catalog.database(name)
+    ):
+        c.apply([replace(BUILT_IN_TEMPLATES[name], id=await c.new_ids(1))])
+
+
+async def store_named_templates(c: DdlContext, node: ast.Statement) -> None:
+    """Store the built-in templates that a statement is about to change."""
+    match node:
+        case ast.AlterDatabase():
+            await store_template(c, node.name)
+        case ast.Rename() | ast.Owner() | ast.Comment() if node.kind == ObjectKind.DATABASE:
+            await store_template(c, node.name.name)
+        case Grant(kind=ObjectKind.DATABASE) | ast.Drop(kind=ObjectKind.DATABASE, if_exists=False):
+            for name in node.names:
+                assert isinstance(name, ast.Name)
+                await store_template(c, name.name)
 
 
 def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
@@ -112,7 +191,7 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
         )
     if encoding.name == "UTF8":
         return record(c, database, datcollate=collate or None, datctype=ctype or None)
-    if given.get("template") != "template0":
+    if given.get("template") != TEMPLATE0:
         message = f"new encoding ({encoding.name}) is incompatible with the encoding of the template database (UTF8)"
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, message)
     c.warn(warning("definitions", "encoding", f"ENCODING {encoding.name}"))
@@ -168,3 +247,37 @@ async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot disallow connections for current database")
     c.apply([_with_access(c, database, given)])
     return "ALTER DATABASE"
+
+
+async def rename_database(c: DdlContext, node: ast.Rename) -> str:
+    database = c.find_database(node.name.name)
+    if not c.acl_checker.has_attribute("createdb"):
+        raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to rename database")
+    if c.catalog.database(node.new) is not None:
+        raise sql_error(SqlState.DUPLICATE_DATABASE, f'database "{node.new}" already exists')
+    if database.id == c.info.database_id:
+        raise FeatureNotSupportedError("current database cannot be renamed")
+    if database.name in PERMANENT_DATABASES:
+        raise sql_error(SqlState.OBJECT_IN_USE, f'database "{database.name}" cannot be renamed')
+    await _wait_until_unused(c, database)
+    c.apply([replace(database, name=node.new)])
+    return "ALTER DATABASE"
+
+
+async def _wait_until_unused(c: DdlContext, database: DatabaseDesc) -> None:
+    """Raise 55006 unless the sessions of a database end soon. They would go on using its old name."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + SESSION_END_WAIT_S
+    while True:
+        sessions = (await c.info.backend.sessions.survey()).sessions
+        count = sum(session.database_id == database.id for session in sessions)
+        if not count:
+            return
+        if loop.time() >= deadline_s:
+            others = "is 1 other session" if count == 1 else f"are {count} other sessions"
+            raise sql_error(
+                SqlState.OBJECT_IN_USE,
+                f'database "{database.name}" is being accessed by other users',
+                detail=f"There {others} using the database.",
+            )
+        await asyncio.sleep(SESSION_END_POLL_S)

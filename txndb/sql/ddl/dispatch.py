@@ -41,6 +41,7 @@ from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.not_nulls import check_not_nulls
+from txndb.sql.ddl.partitioning.keys import check_partition_key_types
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.recursion.clones import follow_parents
@@ -206,6 +207,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     await follow_parents(c, before, node, cascade=cascade)
     check_colocated_tables(c, before)
     check_reference_tables(c, before)
+    check_partition_key_types(c, before)
     collations.record_collation_versions(c, before)
     check_not_nulls(c, before)
     check_newer_properties(c, before)
@@ -261,6 +263,7 @@ def _report_cascades(context: DdlContext) -> None:
 async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     before = context.catalog
     statement = STATEMENTS[type(node)]
+    await databases.store_named_templates(context, node)
     if statement.check is not None and not context.acl_checker.superuser:
         statement.check(context, node)
     table = _maintained(context, node)

@@ -18,6 +18,7 @@ from txndb.sql.catalog.slots import delete_slot, lock_inactive_slot, read_slots
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.collations import own_collation
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.databases import PERMANENT_DATABASES
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.extensions import find_extension
 from txndb.sql.ddl.lookup import find_table, maybe_table
@@ -41,7 +42,7 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, "cannot drop a template database")
     if found.id == c.info.database_id:
         raise sql_error(SqlState.OBJECT_IN_USE, "cannot drop the currently open database")
-    if found.name in ("defaultdb", "postgres"):
+    if found.name in PERMANENT_DATABASES:
         raise sql_error(SqlState.OBJECT_IN_USE, f'database "{found.name}" cannot be dropped')
     refuse_dropping_subscriptions(c.catalog.tracking(None).dependents(found.id))
     if node.force:
@@ -56,6 +57,8 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
             c.discard(one, *one.all_indexes)
         elif isinstance(one, SequenceDesc):
             c.txn.delete(sequence_key(one.id))
+    if c.kv.version_in_use >= Since.LARGE_OBJECTS:
+        c.discard_keys(found.large_object_location)
     c.apply([], [found.id, *(one.id for one in contents)])
 
 

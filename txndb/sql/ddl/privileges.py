@@ -22,7 +22,10 @@ from txndb.sql.types.core import USER_TYPES, type_owner
 
 
 def check_comment(c: DdlContext, node: ast.Comment) -> None:
-    if node.kind != ObjectKind.COLUMN:  # a column's relation or type is checked when it is looked up
+    if node.kind not in (
+        ObjectKind.COLUMN,
+        ObjectKind.LARGE_OBJECT,
+    ):  # These are checked when they are looked up.
         must_own(c, node.kind, node.on or node.name)
 
 

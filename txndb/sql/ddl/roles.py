@@ -31,6 +31,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.virtual import SessionParameters
 from txndb.sql.ddl.acl.memberships import add_member, grant_role
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.large_objects import large_object_dependencies
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
@@ -192,11 +193,11 @@ async def drop_role(c: DdlContext, node: DropRole) -> str:
         if node.if_exists and c.catalog.role(name) is None:
             c.note(f'role "{name}" does not exist, skipping')
         else:
-            _drop(c, find_role(c, name), dropped_ids)
+            await _drop(c, find_role(c, name), dropped_ids)
     return "DROP ROLE"
 
 
-def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
+async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
     """Drop one of the roles `dropped_ids`. Since PostgreSQL 16, it must not be the grantor of what remains."""
     if role.id in (c.info.role_id, c.info.session_role_id):
         raise sql_error(SqlState.OBJECT_IN_USE, "current user cannot be dropped")
@@ -220,6 +221,7 @@ def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
                 for one in found.memberships
                 if one.grantor_id == role.id and one.role_id not in dropped_ids
             ]
+    reasons += await large_object_dependencies(c, role)
     if reasons:
         message = f'role "{role.name}" cannot be dropped because some objects depend on it'
         raise sql_error(

@@ -23,7 +23,9 @@ from txndb.sql.catalog.tablespaces import find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.databases import rename_database
 from txndb.sql.ddl.extensions import comment_extension, move_extension
+from txndb.sql.ddl.large_objects import comment_large_object, hand_over_large_object, lock_large_object
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.not_nulls import with_not_null_changed
 from txndb.sql.ddl.owners import hand_over
@@ -86,6 +88,8 @@ def find_object(
 
 async def rename(c: DdlContext, node: ast.Rename) -> str:
     """Run ALTER … RENAME TO or SET SCHEMA."""
+    if node.kind == ObjectKind.DATABASE:
+        return await rename_database(c, node)
     renames = {
         ObjectKind.SCHEMA: _rename_schema,
         ObjectKind.EXTENSION: move_extension,
@@ -176,7 +180,10 @@ async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
     """Run ALTER … OWNER TO."""
     name = node.name
     index = node.kind == ObjectKind.TABLE and c.index(name)
-    if index:
+    if node.kind == ObjectKind.LARGE_OBJECT:
+        new_owner = find_role(c, node.role)
+        hand_over_large_object(c, await lock_large_object(c, name), new_owner)
+    elif index:
         c.acl_checker.must_own(index[0])
         if find_role(c, node.role).id != index[0].owner_id:
             c.warn(f'cannot change owner of index "{name.name}"', SqlState.WRONG_OBJECT_TYPE)
@@ -193,6 +200,8 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
     match node.kind:
         case ObjectKind.EXTENSION:
             await comment_extension(c, node.name, text)
+        case ObjectKind.LARGE_OBJECT:
+            await comment_large_object(c, node.name, text)
         case ObjectKind.CONSTRAINT:
             c.apply([_comment_constraint(c, node, text)])
         case ObjectKind.COLUMN:

@@ -45,7 +45,7 @@ from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
-from txndb.sql.executor.operators.scan import PointScan, VirtualScan
+from txndb.sql.executor.operators.scan import PointScan, StoredVirtualScan, VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FEW_ROWS, FoldedRows, plain_rows
@@ -166,7 +166,9 @@ class Builder:
         return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
-        return VirtualScan(node.table)
+        if node.table.stored_rows is None:
+            return VirtualScan(node.table)
+        return StoredVirtualScan(node.table, row_tuple(self.gen(), (node.oid,) if node.oid else ()))
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:
         self.effects.note(node.args)

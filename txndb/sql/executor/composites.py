@@ -22,10 +22,9 @@ from txndb.sql.types.nested.records import Record, class_of
 _Convert = Callable[[Datum], Datum]
 
 
-def _of_elements(convert: _Convert, value: list[Datum]) -> list[Datum]:
-    made = [
-        v if v is None else _of_elements(convert, v) if isinstance(v, list) else convert(v) for v in value
-    ]
+def of_elements(convert: _Convert, value: list[Datum]) -> list[Datum]:
+    """Convert the elements of an array that are not NULL."""
+    made = [v if v is None else of_elements(convert, v) if isinstance(v, list) else convert(v) for v in value]
     return with_bounds(made, value.lower) if type(value) is BoundedArray else made
 
 
@@ -53,7 +52,7 @@ def _converters(column: ColumnDesc) -> tuple[_Convert, _Convert]:
     read_array = reader(type_.row_kind)
     if read_array is None:
         return pack, unpack
-    return partial(_of_elements, pack), lambda value: _of_elements(unpack, read_array(value))
+    return partial(of_elements, pack), lambda value: of_elements(unpack, read_array(value))
 
 
 def with_composites(

@@ -15,6 +15,7 @@ from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.context import EvalContext, RoutineCalls
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.nested.records import Record
+from txndb.txn.api import ReadView
 
 T = TypeVar("T")
 
@@ -23,6 +24,7 @@ class ActiveCalls(Protocol):
     """The functions and statements that are running in a session. See `routines.call_stack.CallStack`."""
 
     places: list[Callable[[], str]]
+    view: ReadView | None
 
     def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum: ...
     def settings(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]: ...

@@ -249,6 +249,8 @@ class CatalogFunction(Function):
     """
     writes: bool = False
     """Whether the function writes in the caller's transaction, so that a query which calls it needs one."""
+    uses_large_objects: bool = False
+    """Whether the function reads or writes large objects, for which it needs the view of its statement."""
 
 
 def skip_null(merge: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:

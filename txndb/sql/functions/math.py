@@ -199,6 +199,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         *(Function(fn.__name__, (FLOAT8,), FLOAT8, partial(_gamma, fn)) for fn in (math.gamma, math.lgamma)),
     ),
     *(Function("abs", (t,), t, range_checked(abs, t)) for t in (INT2, INT4, INT8)),
+    *added(15, *(Function(f"{t.name}abs", (t,), t, range_checked(abs, t)) for t in (INT2, INT4, INT8))),
     *(Function("mod", (t, t), t, int_mod, source="int_mod({0}, {1})") for t in (INT2, INT4, INT8)),
     *(Function("gcd", (t, t), t, range_checked(math.gcd, t)) for t in (INT4, INT8)),
     *(Function("lcm", (t, t), t, range_checked(math.lcm, t)) for t in (INT4, INT8)),

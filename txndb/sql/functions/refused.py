@@ -1,4 +1,4 @@
-"""PostgreSQL's system information functions that txndb cannot answer correctly and rejects, each with the reason."""
+"""PostgreSQL's functions that txndb cannot answer correctly and rejects, each with the reason."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ _BY_REASON: Final = {
         pg_xact_commit_timestamp_origin pg_last_committed_xact mxid_age pg_get_multixact_members""",
     "there is no control file": "pg_control_checkpoint pg_control_init pg_control_recovery pg_control_system",
     "the system catalog is computed, and declares no keys": "pg_get_catalog_foreign_keys",
+    "a node reads and writes no files for clients, whose own function of this name works": "lo_import lo_export",
     "notifications have no shared queue": "pg_notification_queue_usage",
 }
 REFUSED: Final = {name: reason for reason, names in _BY_REASON.items() for name in names.split()}

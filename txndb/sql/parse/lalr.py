@@ -62,6 +62,7 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "BIT": frozenset(("VARYING",)),
     "AT": frozenset(("TIME", "LOCAL")),
     "NESTED": _STRINGS | {"PATH"},
+    "LARGE": frozenset(("OBJECT", "IDENT")),
     "IF": frozenset(("EXISTS", "NOT")),
     "ISOLATION": frozenset(("LEVEL",)),
     "EXCLUDE": frozenset(("LPAR", "USING", "CURRENT", "GROUP", "TIES", "NO")),

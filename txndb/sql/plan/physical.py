@@ -273,6 +273,8 @@ class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of a virtual table."""
 
     table: VirtualTable
+    oid: Expr | None = None
+    """A value that a filter above requires of the first column, so that other stored rows need not be read."""
 
 
 class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):

@@ -32,6 +32,7 @@ from txndb.sql.catalog.buckets import new_bucket_starts
 from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
@@ -85,6 +86,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     settings: dict[str, StoredValue]
     local_settings: dict[str, StoredValue | None]
     definition_bytes: int
+    open_objects: OpenObjects
     charge: Charge
 
 
@@ -116,6 +118,7 @@ class Block:
         "lock_wait_us",
         "locks",
         "must_be_newest",
+        "open_objects",
         "own_ddl",
         "pending_notifies",
         "reads_snapshots",
@@ -183,6 +186,7 @@ class Block:
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
+        self.open_objects = NONE_OPEN  # The descriptors of large objects.
         self.deferred = Deferred()
         """Deferred constraints, which are checked before the commit."""
         self.table_events: TransactionEvents = []
@@ -260,6 +264,10 @@ class Block:
         return (self.txn is not None and self.txn.sealed) or (
             self.releasing is not None and self.locks is None
         )
+
+    @property
+    def cluster_version(self) -> int:
+        return self.services.kv.version_in_use
 
     @property
     def read_only(self) -> bool:
@@ -700,6 +708,7 @@ class Block:
             self.counts.rollbacks += 1
             self.counts = None
         self.state.end()
+        self.open_objects = NONE_OPEN
         self.definitions = None
         if self.table_events:
             self.services.statistics.cache.discard(self.table_events)
@@ -831,6 +840,7 @@ class Block:
         mark = SavepointMark(
             charge=holdings.charge(MemoryKind.SAVEPOINTS, size),
             definition_bytes=self.definitions.bytes if self.definitions is not None else 0,
+            open_objects=self.open_objects,
             name=name,
             mark=self.txn.savepoint() if self.txn is not None else 0,
             locks=self.txn.lock_mark() if self.txn is not None else LockMark(),
@@ -884,6 +894,8 @@ class Block:
         self.catalog = self.base if savepoint.catalog is None else savepoint.catalog
         if self.definitions is not None:
             self.definitions.resize(savepoint.definition_bytes, may_refuse=False)
+        if self.open_objects is not savepoint.open_objects:
+            self.open_objects = after_rollback(self.open_objects, savepoint.open_objects)
         self.audited = savepoint.audited
         self.written_references = savepoint.written_references
         self.deferred.back_to(savepoint.deferred)

@@ -81,6 +81,7 @@ class SessionContext:
         )
         info.attached_backend = Backend(
             env=self.env,
+            holdings=self.holdings,
             identity=self.identity,
             inbox=self.inbox,
             locks=self.locks,

@@ -174,6 +174,7 @@ class Execution:
         mark.undo_in_memory()  # The notices must be gone even if the transaction turns out to be aborted.
         if savepoint is not None:
             await self.transactions.rollback_to(block, savepoint.name)
+            block.open_objects = savepoint.open_objects  # ROLLBACK TO alone would keep their new positions.
         await mark.undo()
         if block.catalog is not catalog:  # A function has run DDL.
             context = self.transactions.context

@@ -68,7 +68,7 @@ from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
 
-_ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
+ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
 class Utilities(Protocol):
@@ -412,7 +412,7 @@ class Session:
     def check_allowed_after_failure(self, source: Source) -> None:
         """Raise 25P02 unless the statement may run in a failed transaction."""
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
-            raise InFailedTransactionError(_ABORTED)
+            raise InFailedTransactionError(ABORTED)
 
     # --- the simple protocol
 
@@ -671,7 +671,7 @@ class Session:
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
         if self.status == "E":
-            raise InFailedTransactionError(_ABORTED)
+            raise InFailedTransactionError(ABORTED)
         try:
             return await run_execute(self.queries.cursors, name, max_rows)
         except TxndbError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import Span, TransactionSnapshot
@@ -49,6 +49,11 @@ class HiddenIndexes:
             if isinstance(after, TableDesc)
             for span in _new_spans(before, after)
         ]
+        for before, after in catalog.changes_since(self._catalog):
+            if isinstance(after, DatabaseDesc) and after.large_objects_id != getattr(
+                before, "large_objects_id", 0
+            ):
+                self._built_by_others += after.large_object_location.spans
         self._snapshot.hidden_spans = self._built_by_others + self._built_from_newer_rows
 
     async def after_own_build(self, old: Catalog, new: Catalog) -> None:

@@ -4,8 +4,8 @@ Clients (psql, drivers, ORMs) query these relations to learn which objects exist
 and 18 is here with its columns (see `relations`). The relations that describe unsupported features are empty, as are
 those in `without_effect.toml`.
 
-Rows come from the statement's catalog, the session and the node's statistics. Only the size functions read storage. The
-planner finds the tables and functions in a registry, which `system_schemas` creates once for each node.
+Rows come from the statement's catalog, the session and the node's statistics. Only sizes and large objects are stored.
+The planner finds the tables and functions in a registry, which `system_schemas` creates once for each node.
 
 Invariants
 1. Built-in types, system relations and operator classes have PostgreSQL's oids. The oid of a stored object is its id.
@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
+from txndb.sql.executor.large_objects import large_object_functions
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overloads_of
 from txndb.sql.parse.keywords import words
@@ -60,6 +61,7 @@ from txndb.sql.system import (
 )
 from txndb.sql.system.builtin import Builtins, described
 from txndb.sql.system.functions import function_functions, general_functions
+from txndb.sql.system.large_objects import STORED_ROWS
 from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, Row, read_relations, virtual_table
@@ -108,6 +110,7 @@ def catalog_functions() -> list[CatalogFunction]:
         *collations.collation_functions(),
         *inputs.input_functions(),
         *object_identity.identity_functions(),
+        *large_object_functions(),
         *privilege_functions(),
         *properties.property_functions(),
         *publications.publication_functions(),
@@ -176,4 +179,5 @@ def _tables(
         table = virtual_table(relation, postgres, maker, per_session=per_session, built_in=built_in)
         if relation.name == "pg_class":
             table = replace(table, rows=table_statistics.with_sizes(relation, table.rows))
+        table = replace(table, stored_rows=STORED_ROWS.get(relation.name))
         yield replace(table, of_cluster=of_cluster, of_sequences=of_sequences, may_wait=may_wait)

@@ -113,6 +113,7 @@ OPERATOR_CLASSES: Final = (
 OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPERATOR_CLASSES} | {
     1043: 3126,
     650: 10015,
+    **dict.fromkeys(sorted(REG_OIDS), 1981),
 }
 _OPERATOR_CLASS_BY_CATEGORY: Final = {"A": 10000, "C": 10034, "E": 10069, "R": 10076}
 _MULTIRANGE_CLASS: Final = 10080

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.dependencies import PARTS
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
@@ -19,12 +20,14 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.dependencies import Location, locate
+from txndb.sql.system.large_objects import comment_on
 from txndb.sql.system.objects import check_oid, not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.types.core import INT4, NAME, OID, TEXT
@@ -79,7 +82,11 @@ def pg_shdescription(view: View) -> Iterator[Row]:
 
 
 def _of_object(context: CatalogContext, oid: int, catalog_name: str | None = None) -> str | None:
-    by_catalog = _by_oid(context.catalog, context.info.database_id).get(oid, {})
+    catalog = context.catalog.tracking(None)
+    by_catalog = _by_oid(catalog, context.info.database_id).get(oid, {})
+    may_be_large_object = catalog_name == "pg_largeobject" or (catalog_name is None and not by_catalog)
+    if may_be_large_object and has_large_object_comments(catalog, context.info.database_id):
+        return wait(comment_on(catalog, context.info, oid))
     return by_catalog.get(catalog_name) if catalog_name is not None else next(iter(by_catalog.values()), None)
 
 

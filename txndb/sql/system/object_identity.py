@@ -54,7 +54,14 @@ _RELATION_TYPES: Final = {
     **{"v": "view", "m": "materialized view", "c": "composite type"},
 }
 _ROUTINE_TYPES: Final = {"f": "function", "w": "function", "p": "procedure", "a": "aggregate"}
-_DEFAULT_ACL_KINDS: Final = {"r": "tables", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
+_DEFAULT_ACL_KINDS: Final = {
+    "r": "tables",
+    "S": "sequences",
+    "f": "functions",
+    "T": "types",
+    "n": "schemas",
+    "L": "large objects",
+}
 
 
 def _dotted(*names: str) -> str:

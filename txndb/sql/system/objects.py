@@ -57,6 +57,7 @@ from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.tablespaces import tablespace_oid
+from txndb.sql.catalog.templates import listed_databases
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.lookup import declared_operator
 from txndb.sql.parse.column_names import output_name
@@ -870,7 +871,7 @@ def pg_namespace(view: View) -> Iterator[Row]:
 
 
 def pg_database(view: View) -> Iterator[Row]:
-    for database in view.catalog.databases():
+    for database in listed_databases(view.catalog, view.info.postgres):
         yield {
             "oid": database.id,
             "datname": database.name,

@@ -13,6 +13,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import (
     ALL,
@@ -38,15 +39,17 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import CatalogNames, by_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE
+from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.executor.large_objects import LargeObjectCall
 from txndb.sql.functions.acl import split_item
-from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.system.lookup import require_column, rows_by
 from txndb.sql.types.core import ACLITEM, ANY, BOOL, OID, RECORD, TEXT, array_of
 from txndb.sql.types.text.strings import quote_ident
 
 _ASKED: Final = (
-    ALL
+    {kind: letters for kind, letters in ALL.items() if kind != "large object"}
     | {"table": with_maintain("table"), "any_column": ALL["column"]}
     | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
@@ -124,8 +127,8 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
     if kind in _BUILT_IN_KINDS:
         return _built_in_privileges(context, kind, given)
     oid = given
-    if isinstance(given, str) and kind == "database":
-        if (database := catalog.database(given)) is None:
+    if kind == "database":
+        if (database := database_or_template(catalog, given)) is None and isinstance(given, str):
             raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{given}" does not exist')
         return database
     of_names = {"schema": "regnamespace", "function": "regprocedure", "type": "regtype"}.get(kind, "regclass")
@@ -138,7 +141,7 @@ def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | Non
         and (kind_of(found) == kind or {kind_of(found), kind} == {"table", "sequence"})
     ):
         return found
-    if kind == "database" or names.name_of(of_names, oid) is None:
+    if names.name_of(of_names, oid) is None:
         return None
     if of_names == "regclass":
         return SELECT * any(
@@ -188,6 +191,18 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Datum) -> bool | N
     return any(LETTERS.get(word, "-") in held(option) for word, option in asked)
 
 
+def _has_large_object_privilege(context: CatalogContext, *args: Datum) -> bool | None:
+    may = _acl_checker(context, args, 2)
+    asked = _asked(args[-1], ("SELECT", "UPDATE").__contains__)
+    call = LargeObjectCall(context)
+    large_object = wait(call.find(args[-2]))
+    if large_object is None:
+        return None
+    return not call.checks_privileges or any(
+        LETTERS[word] in may.privileges(large_object, options=option) for word, option in asked
+    )
+
+
 def _has_role(context: CatalogContext, *args: Datum) -> bool:
     may = _acl_checker(context, args, 2)
     role_id = _role_id(context, args[-2])
@@ -233,6 +248,16 @@ def privilege_functions() -> Iterator[CatalogFunction]:
         yield CatalogFunction("pg_has_role", (*(ANY,) * count, TEXT), BOOL, _has_role)
         yield CatalogFunction(
             "has_parameter_privilege", (*(ANY,) * count, TEXT), BOOL, _has_parameter_privilege
+        )
+        yield from added(
+            18,
+            CatalogFunction(
+                "has_largeobject_privilege",
+                (*(ANY,) * (count - 1), OID, TEXT),
+                BOOL,
+                _has_large_object_privilege,
+                uses_large_objects=True,
+            ),
         )
         for kind in _ASKED:
             args = (*(ANY,) * (count + (kind == "column")), TEXT)

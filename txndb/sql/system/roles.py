@@ -15,7 +15,14 @@ from txndb.sql.system.relations import Row, View, handle
 
 _HIDDEN: Final = "********"
 _MEMBERSHIP_OIDS: Final = 1 << 31
-_KINDS: Final = {"table": "r", "sequence": "S", "function": "f", "type": "T", "schema": "n"}
+_KINDS: Final = {
+    "table": "r",
+    "sequence": "S",
+    "function": "f",
+    "type": "T",
+    "schema": "n",
+    "large object": "L",
+}
 
 
 def acl_texts(view: View, acl: Acl | None, table_owner_id: int = PUBLIC) -> list[str] | None:
@@ -112,6 +119,8 @@ def pg_group(view: View) -> Iterator[Row]:
 def pg_default_acl(view: View) -> Iterator[Row]:
     database = view.catalog.by_id(view.info.database_id)
     for one in database.default_acls if isinstance(database, DatabaseDesc) else ():
+        if one.kind == "large object" and view.postgres.major < 18:
+            continue  # The pg_dump of that version fails on it.
         yield {
             "oid": one.id,
             "defaclrole": one.role_id,

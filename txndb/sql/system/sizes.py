@@ -17,7 +17,6 @@ from txndb.sql.bridge import wait, yield_point
 from txndb.sql.catalog.acl.lists import CONNECT, CREATE
 from txndb.sql.catalog.descriptors import (
     READ_ALL_STATS_ID,
-    DatabaseDesc,
     Descriptor,
     IndexDesc,
     SequenceDesc,
@@ -34,6 +33,7 @@ from txndb.sql.catalog.tablespaces import (
     reference_tables,
     tablespace_oid,
 )
+from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.functions import relations_by_oid
@@ -117,8 +117,8 @@ def _database_size(context: CatalogContext, name: str | int) -> int | None:
     context = _untracked(context)
     catalog = context.catalog
     may = context.info.acl_checker(context.catalog)
-    database = catalog.database(name) if isinstance(name, str) else catalog.by_id(name)
-    if not isinstance(database, DatabaseDesc):
+    database = database_or_template(catalog, name)
+    if database is None:
         if isinstance(name, str):
             raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{name}" does not exist')
         return None

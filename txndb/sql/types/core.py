@@ -179,7 +179,9 @@ def _pseudo(
 
 def _reg(oid: int, array: int, name: str) -> SqlType:
     """Define a type whose values are oids, and whose text form is a name in the catalog."""
-    return _internal(oid, array, name, "N", Representation(ValueKind.INT, 4))
+    return _internal(
+        oid, array, name, "N", Representation(ValueKind.INT, 4), stored_since=Since.CATALOG_TYPE_COLUMNS
+    )
 
 
 RANGE_ELEMENTS: Final[dict[int, int]] = {}
@@ -216,7 +218,9 @@ VARCHAR: Final = _basic(
     1043, 1015, "varchar", "S", values.TEXT, "character varying", typmods.VARCHAR, comparisons=False
 )
 NAME: Final = _basic(19, 1003, "name", "S", values.NAME)
-CHAR_INTERNAL: Final = _define(18, 1002, "char", "Z", values.CHAR, '"char"', stored_since=0)
+CHAR_INTERNAL: Final = _define(
+    18, 1002, "char", "Z", values.CHAR, '"char"', stored_since=Since.CATALOG_TYPE_COLUMNS
+)
 CITEXT: Final = _define(13900, 13901, "citext", "S", values.CITEXT, extremes=True, extension="citext")
 BIT: Final = _define(1560, 1561, "bit", "V", values.BITS, "", typmods.BIT)
 VARBIT: Final = _define(1562, 1563, "varbit", "V", values.BITS, "bit varying", typmods.VARBIT, preferred=True)
@@ -281,7 +285,9 @@ REGOPER: Final = _reg(2203, 2208, "regoper")
 REGOPERATOR: Final = _reg(2204, 2209, "regoperator")
 REGCLASS: Final = _reg(2205, 2210, "regclass")
 REGTYPE: Final = _reg(2206, 2211, "regtype")
-REGDICTIONARY: Final = _internal(3769, 3770, "regdictionary", "N", values.REGDICTIONARY)
+REGDICTIONARY: Final = _internal(
+    3769, 3770, "regdictionary", "N", values.REGDICTIONARY, stored_since=Since.CATALOG_TYPE_COLUMNS
+)
 REGNAMESPACE: Final = _reg(4089, 4090, "regnamespace")
 REGROLE: Final = _reg(4096, 4097, "regrole")
 REGCOLLATION: Final = _reg(4191, 4192, "regcollation")

@@ -169,7 +169,7 @@ class _RestoreRun:
     def select(self, here: Catalog) -> Selection:
         details = self._details
         source = self._source
-        selection = Selection(self._source, here)
+        selection = Selection(self._source, here, has_large_objects=self.restore.has_large_objects)
         if details.target.kind == "TABLE" or (details.target.kind == "CLUSTER" and self._target.tables):
             _select_tables(selection, details, _tables(details, source, self._target), source, here)
         else:
@@ -188,7 +188,7 @@ class _RestoreRun:
             if moved_indexes(selection, ids) != dict(self._details.indexes):
                 raise sql_error(
                     SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                    "a tablespace of the backup was created or dropped during the restore",
+                    "a tablespace or database of the backup was created or dropped during the restore",
                     hint="Run RESTORE again.",
                 )
             await self.publish(block, c, selection, ids)

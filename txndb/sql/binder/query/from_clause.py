@@ -177,6 +177,8 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
         st.required_privileges.on_system(relation)
         st.reads_catalog = True
+        if relation.name.startswith("pg_largeobject"):
+            st.catalog.by_id(st.info.database_id)  # It says where the objects are stored (rule D9).
         _note_origins(st, relation.oid, [col for col in cols if col.name != TABLEOID])
         before = len(scope.columns)
         _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias)

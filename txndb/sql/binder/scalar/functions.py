@@ -28,6 +28,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.definitions import Node
 from txndb.sql.catalog.extensions import extension_schema
+from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
@@ -331,7 +332,15 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     st.reads_catalog |= found.reads_catalog and volatility == "s"
     st.resolves_names |= found.resolves_names
     called = fn if found.with_env else with_session
-    if volatility == "s":
+    if found.uses_large_objects:
+        st.calls = True  # The statement then shares its view, as it does with users' functions.
+        st.catalog.by_id(st.info.database_id)  # It says where the objects are stored (rule D9).
+        st.catalog.role_or_database(
+            st.info.role_id
+        )  # The owner of a new object must not be dropped meanwhile.
+    elif name == "obj_description" and has_large_object_comments(st.catalog, st.info.database_id):
+        st.calls = True  # The call may have to wait for storage.
+    elif volatility == "s":
         called = untracked(called)
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.catalog.acl.lists import MAINTAIN, SELECT, Owned, acl_of, kind_of, noun, with_maintain
+from txndb.sql.catalog.acl.lists import MAINTAIN, SELECT, Securable, acl_of, kind_of, noun, with_maintain
 from txndb.sql.catalog.descriptors import (
     DATABASE_OWNER_ID,
     MAINTAIN_ID,
@@ -33,7 +33,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 
-T = TypeVar("T", bound=Owned)
+T = TypeVar("T", bound=Securable)
 _ON_ALL: Final = {
     READ_ALL_DATA_ID: {"table": "r", "sequence": "r", "schema": "U"},
     WRITE_ALL_DATA_ID: {"table": "awd", "sequence": "w", "schema": "U"},
@@ -41,7 +41,7 @@ _ON_ALL: Final = {
 }
 
 
-def denied(found: Owned) -> SqlError:
+def denied(found: Securable) -> SqlError:
     return sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for {noun(found)} {found.name}")
 
 
@@ -146,10 +146,10 @@ class AclChecker:
 
     # --- objects
 
-    def owns(self, found: Owned) -> bool:
+    def owns(self, found: Securable) -> bool:
         return self.superuser or self.acts_for(as_in(self.catalog, self.database_id, found).owner_id)
 
-    def must_own(self, found: Owned, called: str = "") -> None:
+    def must_own(self, found: Securable, called: str = "") -> None:
         if not self.owns(found):
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE, f"must be owner of {called or f'{noun(found)} {found.name}'}"
@@ -159,7 +159,7 @@ class AclChecker:
         """Return the privilege letters that an ACL grants to this role, or with `options` its grant options."""
         return "".join(i.options if options else i.privileges for i in acl if i.grantee_id in self.grantees)
 
-    def privileges(self, found: Owned, *, options: bool = False) -> str:
+    def privileges(self, found: Securable, *, options: bool = False) -> str:
         """Return the role's privilege letters, or grant options, on a whole object."""
         kind = kind_of(found)
         if self.superuser or (options and self.owns(found)):
@@ -170,10 +170,10 @@ class AclChecker:
         held += MAINTAIN * (kind == "table" and self.owns(found))
         return held + "".join(on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self.grantees)
 
-    def has(self, found: Owned, any_of: str) -> bool:
+    def has(self, found: Securable, any_of: str) -> bool:
         return self.superuser or not set(any_of).isdisjoint(self.privileges(found))
 
-    def must_have(self, found: Owned, any_of: str) -> None:
+    def must_have(self, found: Securable, any_of: str) -> None:
         if not self.has(found, any_of):
             raise denied(found)
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final, get_args
+from typing import Final, TypeVar, get_args
 
 from msgspec.structs import replace
 
@@ -32,8 +32,12 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.large_objects import LargeObject
 
 Owned = SchemaObject | SchemaDesc | DatabaseDesc | TablespaceDesc
+Securable = Owned | LargeObject
+"""Anything that has an owner and privileges, with or without a descriptor."""
+T = TypeVar("T", bound=Securable)
 
 INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
 EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")
@@ -54,7 +58,7 @@ WORDS: Final = {
     MAINTAIN: "MAINTAIN",
 }
 LETTERS: Final = {word: letter for letter, word in WORDS.items()} | {"TEMP": TEMPORARY}
-_KINDS: Final = {one.KIND.name: one.KIND for one in get_args(Owned)}
+_KINDS: Final = {one.KIND.name: one.KIND for one in get_args(Securable)}
 ALL: Final[dict[str, str]] = {name: kind.privileges for name, kind in _KINDS.items()} | {"column": "arwx"}
 
 
@@ -77,12 +81,12 @@ def as_shown(acl: Acl, postgres_major: int, table_owner_id: int = PUBLIC) -> Acl
     )
 
 
-def kind_of(found: Owned) -> str:
+def kind_of(found: Securable) -> str:
     """Return the name of the object's kind, such as "table" or "schema", which determines the privileges that apply."""
     return found.KIND.name
 
 
-def noun(found: Owned) -> str:
+def noun(found: Securable) -> str:
     """Return the word for the object's kind in messages."""
     if isinstance(found, FunctionDesc):
         return found.kind
@@ -102,14 +106,14 @@ def first_acl(kind: str, owner_id: int) -> Acl:
     return merged((AclItem(PUBLIC, owner_id, public), AclItem(owner_id, owner_id, ALL[kind])))
 
 
-def acl_of(found: Owned) -> Acl:
+def acl_of(found: Securable) -> Acl:
     if found.acl is not None:
         return found.acl
     first = first_acl(kind_of(found), found.owner_id)
     return (*first, AclItem(PUBLIC, found.owner_id, USAGE)) if found.id == PUBLIC_SCHEMA_ID else first
 
 
-def new_acl(database: DatabaseDesc, made: Owned) -> Acl | None:
+def new_acl(database: DatabaseDesc, made: Securable) -> Acl | None:
     """Return a new object's ACL under ALTER DEFAULT PRIVILEGES, or None if it is the built-in default."""
     first = first_acl(kind_of(made), made.owner_id)
     own = {
@@ -161,7 +165,7 @@ def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, c
     return acl
 
 
-def with_owner(found: Owned, owner_id: int) -> Owned:
+def with_owner(found: T, owner_id: int) -> T:
     """Change an object's owner. The new owner replaces the old one as grantee and as grantor."""
     new = {found.owner_id: owner_id}
 
@@ -179,7 +183,7 @@ def with_owner(found: Owned, owner_id: int) -> Owned:
     return replace(with_lists(found, handed_over), owner_id=owner_id)
 
 
-def with_lists(found: Owned, change: Callable[[Acl], Acl]) -> Owned:
+def with_lists(found: T, change: Callable[[Acl], Acl]) -> T:
     """Apply `change` to the object's ACL, if it has one, and to its column ACLs."""
     if isinstance(found, TableDesc | ViewDesc):
         found = replace(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import cast
+from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from txndb.sql.catalog.acl.lists import (
     MAINTAIN,
     WORDS,
     Owned,
+    Securable,
     acl_of,
     by_grantee,
     first_acl,
@@ -39,7 +40,9 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     undefined_column,
 )
+from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.large_objects import lock_large_object
 from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.role_names import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
@@ -47,6 +50,8 @@ from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
 from txndb.sql.parse.ast.kinds import ObjectKind
+
+T = TypeVar("T", bound=Securable)
 
 
 def _kind(node: Grant) -> str:
@@ -158,7 +163,7 @@ class _AclChange:
             acl = merged((*acl, AclItem(grantee, grantor_id, letters, letters * node.option)))
         return acl
 
-    def _grantor(self, found: Owned, acl: Acl, letters: str) -> tuple[int, str]:
+    def _grantor(self, found: Securable, acl: Acl, letters: str) -> tuple[int, str]:
         """Choose the grantor: the object's owner if the current user owns it, or else whichever of the user's roles has
         the most of the needed grant options.
 
@@ -175,7 +180,7 @@ class _AclChange:
         }
         return max(able.items(), key=lambda one: len(one[1]))
 
-    def _limit_to_grantable(self, found: Owned, acl: Acl, letters: str, above: Acl = ()) -> Acl:
+    def _limit_to_grantable(self, found: Securable, acl: Acl, letters: str, above: Acl = ()) -> Acl:
         grantor_id, allowed = self._grantor(found, (*above, *acl), letters)
         if not allowed or (allowed != letters and self._node.privileges[0].word != "all"):
             done, code = (
@@ -186,7 +191,7 @@ class _AclChange:
             self._c.warn(f'{"not all" if allowed else "no"} privileges {done} for "{found.name}"', code)
         return self.of_list(acl, allowed, grantor_id, found.owner_id, above)
 
-    def of_object(self, found: Owned) -> Owned:
+    def of_object(self, found: T) -> T:
         kind = kind_of(found)
         privileges = self._node.privileges
         asked = ordered(
@@ -204,7 +209,7 @@ class _AclChange:
             )
         made = replace(found, acl=self._limit_to_grantable(found, acl_of(found), whole)) if whole else found
         if isinstance(made, TableDesc | ViewDesc):
-            return self._of_columns(made, acl_of(found), whole)
+            return cast(T, self._of_columns(made, acl_of(found), whole))
         if any(one.columns for one in privileges):
             raise sql_error(
                 SqlState.INVALID_GRANT_OPERATION, "column privileges are only valid for relations"
@@ -233,8 +238,13 @@ async def grant(c: DdlContext, node: Grant) -> str:
     c.needs("changes of privileges", node.pos)
     if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "grantor must be current user")
-    objects = list(_objects(c, node))
-    store_acls(c, list(map(_AclChange(c, node).of_object, objects)))
+    if node.kind == ObjectKind.LARGE_OBJECT:
+        for name in node.names:
+            large_object = await lock_large_object(c, cast(ast.Name, name))
+            LargeObjectStore(c.database).put(c.txn, _AclChange(c, node).of_object(large_object))
+    else:
+        objects = list(_objects(c, node))
+        store_acls(c, list(map(_AclChange(c, node).of_object, objects)))
     return "GRANT" if node.gives else "REVOKE"
 
 
@@ -259,10 +269,12 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
     change = _AclChange(c, node.change)
     if any(one.columns for one in node.change.privileges):
         raise sql_error(SqlState.INVALID_GRANT_OPERATION, "default privileges cannot be set for columns")
-    if kind == "schema" and node.schemas:
+    if kind in ("schema", "large object") and node.schemas:
         raise sql_error(
-            SqlState.INVALID_GRANT_OPERATION, "default privileges on schemas cannot be set IN SCHEMA"
+            SqlState.INVALID_GRANT_OPERATION, f"default privileges on {kind}s cannot be set IN SCHEMA"
         )
+    if kind == "large object":
+        c.needs("default privileges on large objects", node.pos, Since.LARGE_OBJECTS)
     letters = "".join(_letters(c, node.change, one, kind) for one in node.change.privileges)
     for role in [find_role(c, name) for name in node.roles]:
         if not c.acl_checker.acts_for(role.id):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
 from txndb.sql.catalog.dependencies import Address
@@ -21,10 +24,12 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TablespaceDesc,
 )
+from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.acl.memberships import revoke_granted_by
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
+from txndb.sql.ddl.large_objects import hand_over_large_object
 from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
@@ -65,6 +70,8 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
             SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
             f"cannot {verb} the objects of a role that is required by the database system",
         )
+    if c.kv.version_in_use >= Since.LARGE_OBJECTS:
+        await _change_large_objects(c, ids, new_owner)
     own = [
         one for one in _dependents(c, ids) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)
     ]
@@ -83,20 +90,30 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
     return "DROP OWNED"
 
 
+async def _change_large_objects(c: DdlContext, ids: set[int], new_owner: RoleDesc | None) -> None:
+    store = LargeObjectStore(c.database)
+    async for large_object in store.naming_roles(c.txn, ids):
+        if new_owner is not None:
+            if large_object.owner_id in ids:
+                hand_over_large_object(c, large_object, new_owner)
+        elif large_object.owner_id in ids:
+            await store.delete(c.txn, large_object)
+        else:
+            store.put(c.txn, with_lists(large_object, partial(_without_roles, c, large_object.owner_id, ids)))
+
+
+def _without_roles(c: DdlContext, owner_id: int, ids: set[int], acl: Acl) -> Acl:
+    """Revoke both the privileges that the roles `ids` hold, and those that they granted to others."""
+    gone = ids - {owner_id}
+    for item in acl:
+        if item.grantee_id in gone or item.grantor_id in gone:
+            acl = revoked(acl, item, grant_options(c, owner_id), cascade=True)
+    return acl
+
+
 def _strip_roles(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
-    """Return the object with the roles `ids` removed from its ACLs and policies, for DROP OWNED.
-
-    Both the privileges that they hold and those that they granted to others are revoked.
-    """
-    gone = ids - {found.owner_id}
-
-    def cleared(acl: Acl) -> Acl:
-        for item in acl:
-            if item.grantee_id in gone or item.grantor_id in gone:
-                acl = revoked(acl, item, grant_options(c, found.owner_id), cascade=True)
-        return acl
-
-    left = with_lists(found, cleared)
+    """Return the object with the roles `ids` removed from its ACLs and policies, for DROP OWNED."""
+    left = with_lists(found, partial(_without_roles, c, found.owner_id, ids))
     # A role must not escape a restrictive policy on a table that it does not own.
     if isinstance(left, TableDesc):
         policies = [

@@ -15,6 +15,8 @@ from txndb.sql.binder.scalar.expressions import start_of
 from txndb.sql.catalog.descriptors import BoundDatum, ColumnDesc, KeyPart, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_of
+from txndb.sql.catalog.renumber import holds_object_names
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import bind_index_expression, define_over
 from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
@@ -24,7 +26,7 @@ from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, columns_of, walk
-from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.core import names_objects, type_by_oid
 from txndb.sql.types.hashing import is_hashed
 from txndb.sql.types.ordering import compares
 
@@ -171,3 +173,13 @@ async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr
     bound = bind_default(c.statement(), column, expr)
     (value,) = await c.x.call(row_tuple(Codegen({}, 0), (bound,)), ())
     return datum_of(type_by_oid(part.type_oid), value)
+
+
+def check_partition_key_types(c: DdlContext, before: Catalog) -> None:
+    """Refuse a new partition key over a type such as `regclass`, because a restore changes those values."""
+    for old, table in c.catalog.changes_since(before):
+        for part in table.partition_key if old is None and isinstance(table, TableDesc) else ():
+            assert isinstance(table, TableDesc)
+            columns = map(table.column_at, part.expression.own_columns)
+            if names_objects(type_by_oid(part.type_oid)) or any(map(holds_object_names, columns)):
+                raise FeatureNotSupportedError("a partition key cannot use regclass or a similar type")

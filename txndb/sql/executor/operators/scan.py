@@ -434,3 +434,24 @@ class VirtualScan(Operator):
         if self.table.may_wait:
             return list(await interruptible(partial(self.table.rows, x.catalog.tracking(None), info)))
         return [tuple(r) for r in self.table.rows(x.catalog.tracking(None), info)]
+
+
+class StoredVirtualScan(Operator):
+    """Emits the rows of a virtual table that also has rows in storage, such as pg_largeobject."""
+
+    table: VirtualTable
+    required_oid: Callable[[Row, Sequence[Datum], EvalContext], Row]
+    """Computes the oid that the first column must have, if the query asks for one."""
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        assert self.table.stored_rows is not None
+        async for rows in VirtualScan(self.table).batches(x):
+            yield rows
+        oids = self.required_oid((), x.params, x.env)
+        if None not in oids:
+            info = session_of(x.env).info
+            async for rows in self.table.stored_rows(
+                x.catalog.tracking(None), info, x.view, next(iter(oids), None)
+            ):
+                yield rows
+                await x.yield_to_loop(len(rows))

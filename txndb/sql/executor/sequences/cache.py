@@ -27,7 +27,7 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.sql.executor.sequences import compat
-from txndb.txn.api import KV, Lock, Txn
+from txndb.txn.api import KV, Lock, Snapshot, Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run
 
@@ -327,13 +327,12 @@ class SequenceCache:
 
         return await self._run(write)
 
-    async def read(self, sequences: Sequence[SequenceDesc]) -> list[Counter]:
+    async def read(self, sequences: Sequence[SequenceDesc], view: Snapshot | None = None) -> list[Counter]:
         """Return the counters, each with the last value that was handed out. If the node that took the last block
-        does not report that value, the end of the block is used.
+        does not report that value, the end of the block is used. `view` selects the stored counters of an earlier time.
         """
-        stored = (
-            await self._kv.snapshot().get([sequence_key(one.id) for one in sequences]) if sequences else []
-        )
+        keys = [sequence_key(one.id) for one in sequences]
+        stored = await (view or self._kv.snapshot()).get(keys) if keys else []
         counters = list(map(self._counter, sequences, stored))
         places: dict[int, list[int]] = {}
         for at, counter in enumerate(counters):

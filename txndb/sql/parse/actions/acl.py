@@ -172,6 +172,10 @@ def grant_others(ctx: ParseContext, pos: int, kind: Token, names: list[ast.Name]
     return ObjectKind(kind.kind), tuple(names), False
 
 
+def grant_large_objects(ctx: ParseContext, pos: int, oids: list[ast.Name]) -> _Objects:
+    return ObjectKind.LARGE_OBJECT, tuple(oids), False
+
+
 def grant_routines(ctx: ParseContext, pos: int, kind: ObjectKind, which: list[Signature]) -> _Objects:
     return kind, tuple(which), False
 
@@ -209,11 +213,25 @@ def default_scope(ctx: ParseContext, pos: int, word: Token, _noun: Any, names: l
     return RoleOption(word.kind, tuple(names), pos=pos)
 
 
+def default_kind(ctx: ParseContext, pos: int, kinds: Token) -> ObjectKind:
+    return _singular(ctx, kinds, "types", "schemas")
+
+
+def default_large_objects(ctx: ParseContext, pos: int, word: Token) -> ObjectKind:
+    if word.value != "objects":
+        raise ctx.fail(word.start + 1)
+    return ObjectKind.LARGE_OBJECT
+
+
 def default_grant(
-    ctx: ParseContext, pos: int, what: list[Privilege], kinds: Token, roles: list[str], option: bool | None
+    ctx: ParseContext,
+    pos: int,
+    what: list[Privilege],
+    kind: ObjectKind,
+    roles: list[str],
+    option: bool | None,
 ) -> Grant:
-    on = _singular(ctx, kinds, "types", "schemas"), (), False
-    return grant(ctx, pos, what, on, roles, option, None)
+    return grant(ctx, pos, what, (kind, (), False), roles, option, None)
 
 
 def default_revoke(
@@ -221,11 +239,11 @@ def default_revoke(
     pos: int,
     option: bool | None,
     what: list[Privilege],
-    kinds: Token,
+    kind: ObjectKind,
     roles: list[str],
     _cascade: bool | None,
 ) -> Grant:
-    return replace(default_grant(ctx, pos, what, kinds, roles, option), gives=False)
+    return replace(default_grant(ctx, pos, what, kind, roles, option), gives=False)
 
 
 def default_privileges(

@@ -31,6 +31,8 @@ own_type = NodeBuilder(ast.Owner, "name role", kind=ObjectKind.TYPE)
 move_table = NodeBuilder(ast.Rename, "if_exists name new", kind=ObjectKind.TABLE, schema=True)
 own_table = NodeBuilder(ast.Owner, "if_exists name role", kind=ObjectKind.TABLE)
 comment = NodeBuilder(ast.Comment, "kind name text")
+comment_large_object = NodeBuilder(ast.Comment, "name text", kind=ObjectKind.LARGE_OBJECT)
+own_large_object = NodeBuilder(ast.Owner, "name role", kind=ObjectKind.LARGE_OBJECT)
 truncate = NodeBuilder(ast.Truncate, "tables restart_identity cascade")
 create_statistics = NodeBuilder(CreateStatistics, "if_not_exists name kinds exprs table", kinds=())
 create_unnamed_statistics = NodeBuilder(CreateStatistics, "kinds exprs table", kinds=())
@@ -155,6 +157,18 @@ def sequence_restart(ctx: ParseContext, pos: int, value: int | None) -> dict[str
 
 def own_database(ctx: ParseContext, pos: int, name: str, role: str) -> ast.Owner:
     return own_object(ctx, pos, ObjectKind.DATABASE, None, ast.Name((name,), pos=pos), role)
+
+
+def rename_database(ctx: ParseContext, pos: int, name: str, new: str) -> ast.Rename:
+    return ast.Rename(ObjectKind.DATABASE, ast.Name((name,), pos=pos), new, pos=pos)
+
+
+def large_object_oid(ctx: ParseContext, pos: int, number: Token) -> ast.Name:
+    if int(number.value) >= 2**32:
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'value "{number.value}" is out of range for type oid'
+        )
+    return ast.Name((str(int(number.value)),), pos=pos)
 
 
 def comment_constraint(

@@ -1,0 +1,121 @@
+"""Fills a new database from its template, for CREATE DATABASE.
+
+This is a restore whose source is a snapshot instead of a backup, and which runs in the statement's one transaction. The
+rows are written like the entries of a new index (`ddl.backfill`): a few as part of the commit, and more outside it,
+under ids that are marked as garbage until the commit. The template is only read, without locks, so it may be in use,
+and any number of copies can be made at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.encoding.locations import IndexLocation
+from txndb.errors import RetryError
+from txndb.primitives.ids import Timestamp, make_timestamp
+from txndb.sql.backup.protected_timestamps import protect_until
+from txndb.sql.backup.restore import assign_ids, create_objects, moved_indexes, moved_key
+from txndb.sql.backup.selection import Selection
+from txndb.sql.backup.stored_ids import renumber_columns
+from txndb.sql.catalog.dependencies import referenced_roles
+from txndb.sql.catalog.descriptors import PUBLIC, DatabaseDesc, SequenceDesc, TableDesc, TablespaceDesc
+from txndb.sql.catalog.renumber import renumbered
+from txndb.sql.catalog.store import sequence_key
+from txndb.sql.catalog.templates import TemplateSnapshot
+from txndb.sql.ddl.backfill import IndexWriter
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor.sequences.cache import SequenceCache
+from txndb.sql.statistics.cache import StatisticsCache
+from txndb.sql.statistics.summary import Analyzed, Counted, TableSize
+from txndb.txn.api import ScanOptions
+
+
+async def copy_template(
+    c: DdlContext,
+    template: TemplateSnapshot,
+    database: DatabaseDesc,
+    sequences: SequenceCache,
+    statistics: StatisticsCache,
+) -> None:
+    """Copy the objects and rows of a template into `database`, which the transaction has just created."""
+    selection = Selection(template.catalog, template.catalog, has_large_objects=template.has_large_objects)
+    selection.add_template(template.database, database)
+    _keep_shared_objects(c, template, selection)
+    ids = await assign_ids(selection, {}, c.new_ids) | selection.standing
+    own_sequences = [sequence for sequence in selection.made.values() if isinstance(sequence, SequenceDesc)]
+    for sequence, counter in zip(
+        own_sequences, await sequences.read(own_sequences, template.view), strict=True
+    ):
+        c.txn.put(
+            sequence_key(ids[sequence.id]), replace(counter, holders=()).encode(sequence, c.kv.version_in_use)
+        )
+    await _copy_rows(c, template, moved_indexes(selection, ids))
+    await create_objects(c, selection, ids)
+    await renumber_columns(c, selection, ids)
+    for table in selection.made.values():
+        if isinstance(table, TableDesc):
+            _copy_statistics(c, statistics, table, ids)
+
+
+def _keep_shared_objects(c: DdlContext, template: TemplateSnapshot, selection: Selection) -> None:
+    """Look up the roles and tablespaces that the copy will name, so that they cannot be dropped meanwhile (rule D9)."""
+    role_ids = set().union(*map(referenced_roles, selection.made.values()))
+    if template.has_large_objects:
+        role_ids.update(role.id for role in template.catalog.roles())
+    is_outdated = not all(map(c.catalog.role_or_database, sorted(role_ids - {PUBLIC})))
+    for table in selection.made.values():
+        if isinstance(table, TableDesc) and table.group is not None:
+            tablespace = c.catalog.by_id(table.group.id)
+            is_outdated |= not isinstance(tablespace, TablespaceDesc) or tablespace.group != table.group
+    if is_outdated:
+        raise RetryError("the catalog changed while the statement ran")
+
+
+async def _copy_rows(
+    c: DdlContext, template: TemplateSnapshot, moved: Mapping[IndexLocation, IndexLocation]
+) -> None:
+    sources = sorted((span, old) for old in moved for span in old.spans)
+    moves = [partial(moved_key, old, moved[old]) for _, old in sources]
+    snapshot_ts = template.view.fix()
+    retention = make_timestamp(c.kv.limits.versions_us)
+    readable_until = snapshot_ts + retention
+    async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
+        async for numbers, pairs in template.view.scan_spans([span for span, _ in sources], ScanOptions()):
+            rows = zip(numbers, pairs, strict=True)
+            await writer.write([(new_key, value) for at, (key, value) in rows if (new_key := moves[at](key))])
+            now = make_timestamp(c.kv.clock.time.now_us())
+            if now > readable_until - retention // 2:  # The copy may take longer than old versions are kept.
+                readable_until = now + retention
+                tables = {template.database.id: [old.table_id for old in moved]}
+                await protect_until(c.kv, tables, snapshot_ts, Timestamp(readable_until))
+            await asyncio.sleep(0)
+
+
+def _copy_statistics(c: DdlContext, cache: StatisticsCache, table: TableDesc, ids: Mapping[int, int]) -> None:
+    """Give the copy of a table the size and the column statistics that this node knows of the original."""
+    summary = cache.summary(table.id)
+    copy = c.catalog.descriptors[ids[table.id]]
+    assert isinstance(copy, TableDesc) and c.info.running is not None
+    if summary.index_id != table.primary.id or copy.primary.id != ids[table.primary.id]:
+        return
+    index_sizes = {ids[index_id]: size for index_id, size in summary.index_sizes.items() if index_id in ids}
+    size = TableSize(copy.primary.id, summary.rows, summary.row_bytes, 1, index_sizes)
+    now_us = c.info.wall_us()
+    if summary.analyses:
+        distributions = cache.distributions(table.id)
+        for records in (distributions.own, distributions.inherited):
+            for at, record in enumerate(records):
+                index_id, place = record.key
+                typed = renumbered(record, lambda old: ids.get(old, old))
+                records[at] = replace(typed, key=(ids.get(index_id, index_id), place))
+        columns = msgspec.msgpack.encode(distributions)
+        c.info.running.add_table_event(
+            copy.id, Analyzed(size, now_us, summary.changed, columns, automatic=True)
+        )
+    elif summary.rows:
+        c.info.running.add_table_event(copy.id, Counted(size, now_us, summary.changed))
