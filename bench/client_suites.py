@@ -27,7 +27,7 @@ import click
 import psycopg
 from client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERSIONS, Suite
 from support.clusters import temporary_cluster
-from support.postgres import NOT_INSTALLED, find_postgres, temporary_postgres
+from support.postgres import behaving_as, find_postgres, not_installed, temporary_postgres
 
 SUITE_TIMEOUT_S = 1800
 # SQLAlchemy appends the driver and the server's version to the name of each test class.
@@ -122,9 +122,9 @@ def environment_for(url: str) -> dict[str, str]:
 
 
 @contextmanager
-def txndb_node(log_path: Path) -> Iterator[str]:
-    """Run one node with default settings and yield its URL. Afterward, copy its log to `log_path`."""
-    with temporary_cluster(1) as cluster:
+def txndb_node(log_path: Path, version: int) -> Iterator[str]:
+    """Run one node that behaves as that version of PostgreSQL, and yield its URL. Then copy its log to `log_path`."""
+    with temporary_cluster(1, behaving_as(version)) as cluster:
         try:
             yield cluster.nodes[0].url
         finally:
@@ -146,12 +146,12 @@ def read_report(report: Path) -> Results:
     return Results(passed=names - messages.keys(), messages=messages)
 
 
-def passed_on_postgresql(workspace: Workspace, suite: Suite, *, reuse: bool) -> set[str]:
-    report = workspace.result_path(suite, "postgresql.xml")
+def passed_on_postgresql(workspace: Workspace, suite: Suite, version: int, *, reuse: bool) -> set[str]:
+    report = workspace.result_path(suite, f"postgresql-{version}.xml")
     if not (reuse and report.exists()):
-        if find_postgres() is None:
-            raise click.ClickException(NOT_INSTALLED)
-        with temporary_postgres() as url:
+        if find_postgres(version) is None:
+            raise click.ClickException(not_installed(version))
+        with temporary_postgres(version) as url:
             workspace.run(suite, url, report)
     passed = read_report(report).passed
     if not passed:
@@ -161,10 +161,10 @@ def passed_on_postgresql(workspace: Workspace, suite: Suite, *, reuse: bool) -> 
     return passed
 
 
-def measure(workspace: Workspace, suite: Suite, counted: set[str]) -> str:
+def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str]) -> str:
     """Run the suite on txndb, save its failures among the `counted` tests, and return its row of the table."""
     report = workspace.result_path(suite, "txndb.xml")
-    with txndb_node(workspace.result_path(suite, "node.log")) as url:
+    with txndb_node(workspace.result_path(suite, "node.log"), version) as url:
         workspace.run(suite, url, report)
     results = read_report(report)
     with workspace.result_path(suite, "failures.txt").open("w") as failures:
@@ -185,7 +185,10 @@ def measure(workspace: Workspace, suite: Suite, counted: set[str]) -> str:
 @click.option(
     "--reuse-baseline", is_flag=True, help="Use PostgreSQL's results from an earlier run in that directory."
 )
-def main(names: tuple[str, ...], work: Path, reuse_baseline: bool) -> None:
+@click.option(
+    "--postgres", "version", type=click.Choice([15, 18]), default=15, help="The version of PostgreSQL."
+)
+def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int) -> None:
     if work.is_relative_to(ROOT):
         raise click.BadParameter(f"{work} is inside the repository", param_hint="--work")
     workspace = Workspace(work)
@@ -197,8 +200,8 @@ def main(names: tuple[str, ...], work: Path, reuse_baseline: bool) -> None:
             continue
         baseline = suite.baseline or suite
         if baseline.name not in counted:
-            counted[baseline.name] = passed_on_postgresql(workspace, baseline, reuse=reuse_baseline)
-        rows.append(measure(workspace, suite, counted[baseline.name]))
+            counted[baseline.name] = passed_on_postgresql(workspace, baseline, version, reuse=reuse_baseline)
+        rows.append(measure(workspace, suite, version, counted[baseline.name]))
     print("| Suite | Passed |", "|---|---|", *rows, sep="\n")
 
 

@@ -20,12 +20,21 @@ from tests.support.postgres.server import (
     NOT_INSTALLED,
     behaving_as,
     find_postgres,
+    not_installed,
     postgres_servers,
     temporary_postgres,
 )
 from txndb.testing.cluster import HOST
 
-__all__ = ["NOT_INSTALLED", "behaving_as", "find_postgres", "postgresql", "program", "temporary_postgres"]
+__all__ = [
+    "NOT_INSTALLED",
+    "behaving_as",
+    "find_postgres",
+    "not_installed",
+    "postgresql",
+    "program",
+    "temporary_postgres",
+]
 
 STANDBYS = ("standby1", "standby2")
 SETTINGS = f"""
