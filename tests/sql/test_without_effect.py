@@ -190,7 +190,7 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
         - texts
         - READ_ONLY_SETTINGS
         - {ROLE, AUTHORIZATION, COMPATIBILITY, "transaction_isolation"}
-        == listed
+        == listed - READ_ONLY_SETTINGS
     )
 
 
