@@ -40,6 +40,7 @@ SUBJECTS = {
     "Log positions": "lsn",
     "Text search": "text_search",
     "Access privileges": "acl",
+    "Points": "points",
     "Aggregates": "aggregates statistics ordered_sets",
     "Window functions": "window",
     "Other functions": "column_size extensions hashes uuids",

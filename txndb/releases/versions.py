@@ -193,5 +193,11 @@ class Since:
     """Each database has a hidden index with its large objects, which backups include."""
     TEMPLATE_COPIES: Final = 16
     """CREATE DATABASE copies the objects and rows of its template."""
+    SPATIAL_TYPES: Final = 16
+    """The type `point` and the extensions cube and earthdistance, with columns and indexes of their types."""
+    SEARCH_OBJECTS: Final = 16
+    """Text search configurations and dictionaries are stored, and definitions may name those of all languages."""
+    RANGE_TYPES: Final = 16
+    """Users' range and multirange types are stored."""
     CATALOG_TYPE_COLUMNS: Final = 16
     """Columns may be declared as `regclass`, the similar types and `"char"`, and RESTORE renumbers their values."""

@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
+    SearchDesc,
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
@@ -239,6 +240,9 @@ class Selection:
             self._add_needs(free, database_id)
             if (own := self._existing_object(free, database_id)) is not None:
                 self.standing[self.made.pop(free.id).id] = own.id
+            elif (multirange := self.source.multirange(free.id)) is not None:
+                self.made[multirange.id] = multirange
+                self._add_needs(multirange, database_id)
 
     def _id_here(self, one: int) -> int:
         """Map an id of the backup to the cluster's id, or to 0 if the object is still to be created."""
@@ -257,6 +261,8 @@ class Selection:
                     SqlState.DUPLICATE_OBJECT, f'collation "{one.name}" already exists with another locale'
                 )
             return found_collation
+        if isinstance(one, SearchDesc):
+            return self._existing_search_object(one, database_id)
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]
             overloads = self._here.overloads(database_id, one.name, one.schema_id)
@@ -271,6 +277,19 @@ class Selection:
                 SqlState.DUPLICATE_OBJECT,
                 f'type "{one.name}" exists, and differs from that in the backup',
                 hint=hint,
+            )
+        return own
+
+    def _existing_search_object(self, old: SearchDesc, database_id: int) -> SearchDesc | None:
+        own = self._here.search_object(database_id, type(old), old.name, old.schema_id)
+        if (
+            own is not None
+            and replace(own, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl) != old
+        ):
+            raise sql_error(
+                SqlState.DUPLICATE_OBJECT,
+                f'{old.KIND.name} "{old.name}" exists, and differs from that in the backup',
+                hint="Restore into another database: WITH into_db = '…'.",
             )
         return own
 

@@ -25,7 +25,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
 )
 from txndb.sql.catalog.large_objects import LargeObjectStore
-from txndb.sql.catalog.renumber import holds_object_names, renumbered
+from txndb.sql.catalog.renumber import holds_object_ids, renumbered
 from txndb.sql.ddl.backfill import rewrite_table
 from txndb.sql.ddl.collations import record_collation_versions
 from txndb.sql.ddl.context import DdlContext
@@ -96,7 +96,7 @@ class _Values:
     def of_tuple(self, columns: Mapping[int, ColumnDesc]) -> Callable[[Row], Row]:
         """Return the function that maps a row or a composite value, which has these columns by position."""
         converters = [
-            (at, self._of_column(column)) for at, column in columns.items() if holds_object_names(column)
+            (at, self._of_column(column)) for at, column in columns.items() if holds_object_ids(column)
         ]
 
         def convert_all(row: Row) -> Row:
@@ -116,11 +116,7 @@ async def renumber_columns(c: DdlContext, selection: Selection, ids: Mapping[int
     index_ids: dict[int, int] = {}
     for old_id in selection.made:
         table = c.catalog.descriptors.get(ids[old_id])
-        if (
-            isinstance(table, TableDesc)
-            and not table.strategy
-            and any(map(holds_object_names, table.columns))
-        ):
+        if isinstance(table, TableDesc) and not table.strategy and any(map(holds_object_ids, table.columns)):
             rewritten = await c.with_new_index_ids(table)
             rewrites.append((table, rewritten))
             pairs = zip(table.all_indexes, rewritten.all_indexes, strict=True)
@@ -162,4 +158,4 @@ def _must_be_computed(c: DdlContext, table: TableDesc, index: IndexDesc) -> bool
     used = (
         c.catalog.descriptors.get(used_id) for definition in definitions for used_id in definition.used_ids
     )
-    return any(map(holds_object_names, read)) and not any(isinstance(one, FunctionDesc) for one in used)
+    return any(map(holds_object_ids, read)) and not any(isinstance(one, FunctionDesc) for one in used)

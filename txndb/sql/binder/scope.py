@@ -32,7 +32,7 @@ from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, walk
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical, Scan
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
+from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
 
 
 class ScopeColumn(msgspec.Struct):
@@ -307,9 +307,13 @@ class BindContext:
         If a built-in type has the same unqualified name, only schemas that take precedence over it are returned: none
         for a pg_catalog type, and those earlier in the search path for an extension's type.
         """
-        if len(parts) > 1 or not is_type_name(parts[0]):
+        if (
+            len(parts) > 1
+            or not is_type_name(parts[0])
+            or yields_to_users(parts[0], self.info.postgres.major)
+        ):
             return self.schemas_of(parts, position)
-        extension = TYPE_EXTENSIONS.get(parts[0])
+        extension = TYPE_EXTENSIONS.get(parts[0].removeprefix("_"))
         return schemas_before(self.naming, extension, self.schemas_of(parts, position)) if extension else ()
 
     def new_outer(self) -> int:

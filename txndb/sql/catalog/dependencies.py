@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from txndb.sql.catalog.definitions import PRIMARY_KEY, WHOLE_OBJECT, Definition
 from txndb.sql.catalog.descriptors import (
+    FIRST_USER_ID,
     ArgumentDesc,
     CollationDesc,
     ColumnDesc,
@@ -25,6 +26,8 @@ from txndb.sql.catalog.descriptors import (
     PublicationDesc,
     RoleDesc,
     SchemaDesc,
+    SearchConfigurationDesc,
+    SearchDictionaryDesc,
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
@@ -33,7 +36,8 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.functions.extensions import EXTENSIONS
-from txndb.sql.types.core import TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_extension, type_owner
+from txndb.sql.types.core import CUBE, TSQUERY, TSVECTOR, USER_TYPES, type_by_oid, type_extension, type_owner
+from txndb.sql.types.search.dictionaries import UNACCENT
 
 D = TypeVar("D")
 Part = Literal[
@@ -143,7 +147,7 @@ def _of_operator_classes(source: Address, table: TableDesc, index: IndexDesc) ->
     for column in table.columns if index.method == "gist" and not index.opclasses else ():
         if column.position in index.columns:
             type_ = type_by_oid(column.type_oid)
-            if type_.category != "R" and type_ not in (TSVECTOR, TSQUERY):
+            if type_.category != "R" and type_ not in (TSVECTOR, TSQUERY, CUBE):
                 yield _on_extension(source, "btree_gist")
 
 
@@ -229,6 +233,13 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
             if found.owner_table_id:
                 yield Edge(whole, Address(found.owner_table_id, "column", found.owner_position), True)
         case TypeDesc():
+            yield from _of_types(whole, [ArgumentDesc("", found.subtype_oid)])
+            if found.range_id:
+                yield Edge(whole, Address(found.range_id), automatic=True)
+            if found.subtype_diff and found.subtype_diff.function_id:
+                yield Edge(whole, Address(found.subtype_diff.function_id))
+            if found.extension:
+                yield Edge(whole, Address(EXTENSIONS[found.extension].id), automatic=True)
             yield from _of_types(whole, [ArgumentDesc("", found.base_oid, found.domain_id)])
             yield from (*_on_collation(whole, found), *_of_definition(whole, found.default))
             for check in found.checks:
@@ -245,11 +256,20 @@ def edges_of(found: Descriptor) -> Iterator[Edge]:
                 yield from (Edge(whole, Address(callee)) for callee in callees if callee)
         case PublicationDesc():
             yield from _of_publication(found)
+        case SearchConfigurationDesc():
+            used = sorted({one for mapping in found.mappings for one in mapping.dictionary_ids})
+            yield from (Edge(whole, Address(one)) for one in used if one >= FIRST_USER_ID)
+            if UNACCENT in used:
+                yield _on_extension(whole, "unaccent")
+        case SearchDictionaryDesc():
+            if found.template == "unaccent":
+                yield _on_extension(whole, "unaccent")
+        case ExtensionDesc():
+            yield from (_on_extension(whole, name) for name in EXTENSIONS[found.name].requires)
         case (
             DatabaseDesc()
             | SchemaDesc()
             | RoleDesc()
-            | ExtensionDesc()
             | CollationDesc()
             | SubscriptionDesc()
             | TablespaceDesc()

@@ -41,6 +41,8 @@ from txndb.sql.types.core import (
     INT2,
     INT4,
     INT8,
+    MULTIRANGE_TYPES,
+    RANGE_TYPES,
     ROW_TYPES,
     TEXT,
     USER_TYPE_OWNERS,
@@ -794,6 +796,42 @@ class CollationDesc(_InSchema, frozen=True, tag="collation"):
         )
 
 
+class SearchDictionaryDesc(_InSchema, frozen=True, tag="text search dictionary"):
+    """A user's text search dictionary. `options` has the names and values as they were written."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("text search dictionary", "pg_ts_dict")
+    template: str
+    options: tuple[tuple[str, str], ...] = ()
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to a dictionary, so this is empty."""
+
+
+class TokenMapping(msgspec.Struct, frozen=True):
+    """The dictionaries, built in or not, that a text search configuration tries for one type of token."""
+
+    token_type: str
+    dictionary_ids: tuple[int, ...]
+
+
+class SearchConfigurationDesc(_InSchema, frozen=True, tag="text search configuration"):
+    """A user's text search configuration."""
+
+    KIND: ClassVar[ObjectKind] = ObjectKind("text search configuration", "pg_ts_config")
+    mappings: tuple[TokenMapping, ...] = ()
+    comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    """No privilege applies to a configuration, so this is empty."""
+
+    @property
+    def by_token_type(self) -> dict[str, tuple[int, ...]]:
+        return {mapping.token_type: mapping.dictionary_ids for mapping in self.mappings}
+
+
+SearchDesc = SearchConfigurationDesc | SearchDictionaryDesc
+
 PUBLISHED_ACTIONS: Final = ("insert", "update", "delete", "truncate")
 
 
@@ -1015,7 +1053,9 @@ class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeDesc(_InSchema, frozen=True, tag="type"):
-    """A user-defined type: an enum (with its labels in order), a domain (with `base_oid`) or a composite type."""
+    """A user-defined type: an enum (with its labels in order), a domain (with `base_oid`), a composite type, a range
+    (with `subtype_oid`) or a multirange (with `range_id`).
+    """
 
     KIND: ClassVar[ObjectKind] = ObjectKind("type", "pg_type", "U", "U")
     labels: tuple[EnumLabel, ...] = ()
@@ -1038,10 +1078,22 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
     collation: Collation | None = None
     not_null_constraint: NotNullDesc | None = None
     """A domain's NOT NULL constraint, unless all its properties are the defaults."""
+    extension: str = ""
+    """The extension that created this domain, and with which it is moved and dropped."""
+    subtype_oid: int = 0
+    subtype_diff: Callee | None = None
+    range_id: int = 0
+
+    @property
+    def is_range(self) -> bool:
+        """Whether this is a range or multirange type."""
+        return bool(self.subtype_oid or self.range_id)
 
     @property
     def oid(self) -> int:
         """The type's oid. Its array type has the next oid."""
+        if self.subtype_oid or self.range_id:
+            return (MULTIRANGE_TYPES if self.range_id else RANGE_TYPES) + 2 * self.id
         return (ROW_TYPES if self.composite else USER_TYPES) + 2 * self.id
 
 
@@ -1128,6 +1180,7 @@ SchemaObject = (
     | FunctionDesc
     | ExtensionDesc
     | CollationDesc
+    | SearchDesc
     | PublicationDesc
     | SubscriptionDesc
 )

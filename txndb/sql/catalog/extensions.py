@@ -16,7 +16,14 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
 from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, FUNCTIONS
-from txndb.sql.types.core import TYPE_EXTENSIONS, format_type, type_by_oid, type_extension
+from txndb.sql.types.core import (
+    POINT,
+    TYPE_EXTENSIONS,
+    format_type,
+    type_by_oid,
+    type_extension,
+    yields_to_users,
+)
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -113,14 +120,22 @@ def member_prefix(
 
 def type_prefix(context: CatalogContext, oid: int) -> str:
     """Return the schema prefix, if any, that the name of a built-in type needs in this session."""
-    if not (extension := type_extension(oid)):
+    extension = type_extension(oid)
+    if not extension and oid not in (POINT.oid, POINT.array):
         return ""
     catalog = context.catalog
     here = context.info.database_id
     name = format_type(type_by_oid(oid).element or oid)
-    return member_prefix(
-        context, extension, lambda s: catalog.type(here, name, s) or catalog.relation(here, name, s)
+
+    def is_taken(schema_id: int) -> object:
+        return catalog.type(here, name, schema_id) or catalog.relation(here, name, schema_id)
+
+    if extension:
+        return member_prefix(context, extension, is_taken)
+    is_hidden = yields_to_users(name, context.info.postgres.major) and any(
+        is_taken(schema.id) for schema in catalog.schemas_named(here, context.info.search_path)
     )
+    return "pg_catalog." if is_hidden else ""
 
 
 def function_qualifier(context: CatalogContext, extension: str, name: str) -> tuple[str, ...]:

@@ -30,9 +30,11 @@ from txndb.sql.catalog.extensions import (
     type_prefix,
     unlisted_extensions,
 )
+from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.text_search import find_search_oid, search_object_name, undefined_search_object
 from txndb.sql.catalog.virtual import INTERNAL, CatalogContext
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_type_name
@@ -41,13 +43,16 @@ from txndb.sql.types.collations import CODE_POINT_COLLATIONS, built_in, built_in
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.core import (
     OID,
+    POINT,
     TYPE_EXTENSIONS,
     USER_TYPES,
+    SqlType,
     find_type,
     format_type,
     is_type_name,
     lookup_type,
     type_owner,
+    yields_to_users,
 )
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.textio import text_parser
@@ -136,6 +141,8 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return not type_prefix(context, oid)
+    if stored.name == POINT.name and not yields_to_users(stored.name, context.info.postgres.major):
+        return False
     return _user_type_oid(context, (stored.name,)) == oid - oid % 2
 
 
@@ -176,6 +183,11 @@ class CatalogNames:
                 return self._type(name)
             case "regcollation":
                 return self._collation(name)
+            case "regconfig" | "regdictionary":
+                parts = split_name(name)
+                if (oid := find_search_oid(self.context, kind, parts)) is None:
+                    raise undefined_search_object(kind, self._in_this_database(parts))
+                return oid
             case "regnamespace":
                 return self._schema(_unqualified(name))
             case "regrole":
@@ -214,12 +226,13 @@ class CatalogNames:
         element = name.removeprefix("_")
         extension = TYPE_EXTENSIONS.get(element)
         is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
-        if not is_built_in:
+        may_be_hidden = not schemas and yields_to_users(name, context.info.postgres.major)
+        if may_be_hidden or not is_built_in:
             if (oid := _user_type_oid(context, parts)) is not None:
                 return oid + array
             if name.startswith("_") and (oid := _user_type_oid(context, (*schemas, element))):
                 return oid + 1
-            if not names_member_type(context, parts):
+            if not (is_built_in or names_member_type(context, parts)):
                 raise sql_error(
                     SqlState.UNDEFINED_OBJECT, f'type "{".".join(parts)}{"[]" * array}" does not exist'
                 )
@@ -286,6 +299,9 @@ class CatalogNames:
             columns = attributes_of(catalog, oid)
             catalog.derived[key] = [(column.type_oid, argument_oid(catalog, column)) for column in columns]
         return cast("list[tuple[int, int]]", catalog.derived[key])
+
+    def range_subtype(self, oid: int) -> SqlType:
+        return range_types(self.context.catalog, oid).subtype
 
     def enum_number(self, oid: int, label: str) -> int:
         """Return the value of an enum label; raises 22P02 for an unknown label."""
@@ -361,6 +377,8 @@ class CatalogNames:
                 return self._relation_name(oid)
             case "regcollation":
                 return self._collation_name(oid)
+            case "regconfig" | "regdictionary":
+                return search_object_name(self.context, kind, oid)
             case "regtype":
                 if oid >= USER_TYPES:
                     return stored_type_name(self.context, oid)

@@ -24,6 +24,8 @@ from txndb.sql.catalog.descriptors import (
     PublicationDesc,
     RoleDesc,
     SchemaDesc,
+    SearchConfigurationDesc,
+    SearchDictionaryDesc,
     SubscriptionDesc,
     TableDesc,
     TablespaceDesc,
@@ -81,6 +83,11 @@ def collation_named(database_id: int, schema_id: int, name: str) -> str:
     return named(f"collation {database_id} {schema_id}", name)
 
 
+def search_objects_of(database_id: int) -> str:
+    """Return the look-up key for all text search configurations and dictionaries of a database."""
+    return f"text search {database_id}"
+
+
 def subscription_named(database_id: int, name: str) -> str:
     return named(f"subscription {database_id}", name)
 
@@ -101,6 +108,10 @@ def _publication_keys(publication: PublicationDesc) -> Iterator[str]:
         yield publications_naming(database_id, database_id)
     yield from (publications_naming(database_id, member.table_id) for member in publication.tables)
     yield from (publications_naming(database_id, member.schema_id) for member in publication.schemas)
+
+
+def multirange_of(range_id: int) -> str:
+    return f"multirange of {range_id}"
 
 
 def attributes_of(object_id: int) -> str:
@@ -168,11 +179,15 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
             return [found.id, extension_named(found.database_id, found.name)]
         case CollationDesc():
             return [found.id, collation_named(found.database_id, found.schema_id, found.name)]
+        case SearchConfigurationDesc() | SearchDictionaryDesc():
+            return [found.id, search_objects_of(found.database_id)]
         case SubscriptionDesc():
             return [found.id, subscription_named(found.database_id, found.name), SUBSCRIPTIONS]
         case PublicationDesc():
             return [found.id, *_publication_keys(found)]
     keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
+    if isinstance(found, TypeDesc) and found.range_id:
+        keys.append(multirange_of(found.range_id))
     if isinstance(found, TableDesc):
         for index in found.all_indexes:
             keys += [index.id, (found.database_id, found.schema_id, index.name)]

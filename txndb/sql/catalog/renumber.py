@@ -9,7 +9,7 @@ import msgspec
 
 from txndb.sql.catalog.definitions import Definition, renumbered_oid
 from txndb.sql.catalog.descriptors import FIRST_USER_ID, ColumnDesc, Descriptor
-from txndb.sql.types.core import names_objects, type_by_oid
+from txndb.sql.types.core import SEARCH_OIDS, names_objects, type_by_oid
 
 T = TypeVar("T")
 _IDS: Final = ("id", "uses")
@@ -22,6 +22,13 @@ def holds_ids(field: str) -> bool:
 def holds_object_names(column: ColumnDesc) -> bool:
     """Whether a column's values contain ids of objects, because they are or include a type such as `regclass`."""
     return names_objects(type_by_oid(column.type_oid)) or any(map(holds_object_names, column.fields))
+
+
+def holds_object_ids(column: ColumnDesc) -> bool:
+    """Like `holds_object_names`, but also true for the types of text search, whose values are mostly built in."""
+    type_ = type_by_oid(column.type_oid)
+    is_search_type = (type_.element or type_.oid) in SEARCH_OIDS
+    return is_search_type or names_objects(type_) or any(map(holds_object_ids, column.fields))
 
 
 def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:

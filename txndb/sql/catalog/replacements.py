@@ -20,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     decode_descriptor,
     encode_descriptor,
 )
+from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.types.core import USER_TYPES, type_owner
@@ -76,6 +77,10 @@ def _types_of(catalog: Catalog, columns: Iterable[ColumnDesc]) -> Iterator[Descr
         if isinstance(owner, TypeDesc | TableDesc | ViewDesc):
             yield from filter(None, (owner, catalog.descriptors.get(owner.schema_id)))
             yield from _types_of(catalog, column.fields)
+        if isinstance(owner, TypeDesc) and owner.is_range:
+            for related in range_types(catalog, owner.oid):
+                if related.oid >= USER_TYPES:
+                    yield catalog.descriptors[type_owner(related.oid)]
 
 
 _decoder: msgspec.msgpack.Decoder[Truncation | Rewrite] = msgspec.msgpack.Decoder(Truncation | Rewrite)

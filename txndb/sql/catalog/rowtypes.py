@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc, column_type
+from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES, SqlType, format_type, type_by_oid, type_owner
@@ -70,7 +71,9 @@ def use_type(catalog: Catalog, oid: int) -> None:
     runs.
     """
     owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
-    if isinstance(owner, TableDesc | ViewDesc | TypeDesc):
+    if isinstance(owner, TypeDesc) and owner.is_range:
+        use_type(catalog, range_types(catalog, owner.oid).subtype.oid)
+    elif isinstance(owner, TableDesc | ViewDesc | TypeDesc):
         for column in owner.columns:
             use_type(catalog, column.type_oid)
 

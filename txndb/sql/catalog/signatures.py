@@ -8,6 +8,7 @@ from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
     ColumnDesc,
     FunctionDesc,
+    SearchDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
@@ -18,7 +19,9 @@ from txndb.sql.types.text.strings import quote_ident
 
 
 def qualified(
-    catalog: Catalog, found: FunctionDesc | TypeDesc | Relation, path: Sequence[str] = ("public",)
+    catalog: Catalog,
+    found: FunctionDesc | TypeDesc | Relation | SearchDesc,
+    path: Sequence[str] = ("public",),
 ) -> str:
     """Return an object's quoted name, qualified with its schema unless that is in the search path `path`."""
     schema = catalog.by_id(found.schema_id)

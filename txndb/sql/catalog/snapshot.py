@@ -33,6 +33,7 @@ from txndb.sql.catalog.descriptors import (
     RoleDesc,
     SchemaDesc,
     SchemaObject,
+    SearchDesc,
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
@@ -55,6 +56,7 @@ from txndb.sql.catalog.readset import (
     list_key,
     lookup_keys,
     members_of,
+    multirange_of,
     named,
     publication_named,
     publications_naming,
@@ -62,6 +64,7 @@ from txndb.sql.catalog.readset import (
     relations_of,
     role_attributes,
     schema_named,
+    search_objects_of,
     statistics_named,
     subscription_named,
 )
@@ -72,6 +75,8 @@ from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
 Relation = TableDesc | SequenceDesc | ViewDesc
 Change = tuple[Descriptor | None, Descriptor | None]
 """An object before and after a change. None means that it does not exist."""
+
+SearchClass = type[SearchDesc]
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
 MEMO_SWEEP_MIN: Final = 256
@@ -287,6 +292,17 @@ class Catalog:
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]
 
+    def search_objects(self, database_id: int) -> tuple[SearchDesc, ...]:
+        """Return the users' text search configurations and dictionaries."""
+        objects: tuple[SearchDesc, ...] = self._find(search_objects_of(database_id))
+        return objects
+
+    def search_object(
+        self, database_id: int, kind: SearchClass, name: str, schema_id: int
+    ) -> SearchDesc | None:
+        objects = self.search_objects(database_id)
+        return next((d for d in objects if (type(d), d.name, d.schema_id) == (kind, name, schema_id)), None)
+
     def subscription(self, database_id: int, name: str) -> SubscriptionDesc | None:
         return next(iter(self._find(subscription_named(database_id, name))), None)
 
@@ -306,6 +322,10 @@ class Catalog:
         """Return the user-defined type that has this oid, or whose array type has it."""
         found = self.by_id(type_owner(oid)) if oid >= USER_TYPES else None
         return found if isinstance(found, TypeDesc) else None
+
+    def multirange(self, range_id: int) -> TypeDesc | None:
+        """Return the multirange type of a user's range type."""
+        return next(iter(self._find(multirange_of(range_id))), None)
 
     @property
     def has_functions(self) -> bool:

@@ -11,11 +11,15 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
+from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, SearchConfigurationDesc, Setting
 from txndb.sql.catalog.name_lists import setting_text
+from txndb.sql.catalog.names import split_name
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
+from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
+from txndb.sql.catalog.text_search import find_search_oid
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.databases import store_template
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
@@ -37,6 +41,7 @@ from txndb.sql.session.settings import (
     display_name,
     warn_if_misleading,
 )
+from txndb.sql.types.search.configurations import built_in_oid
 
 
 async def set_setting(
@@ -61,9 +66,22 @@ async def _set(session: Session, block: Block | None, name: str, value: str | No
     if name.lower() == "default_tablespace" and value and value not in BUILT_IN_TABLESPACES:
         with reading(session.services, block) as used:
             check_default_tablespace(await used.tracking_catalog(), value)
+    if name.lower() == "default_text_search_config" and value and not built_in_oid("regconfig", value):
+        value = await _qualified_configuration(session, block, value)
     async with session.context.using_newest_catalog(block) if name.lower() in GUARDED else nullcontext():
         session.context.settings.set_for(name, value, local=local)
     warn_if_misleading(name, value, session.context.locks.warn)
+
+
+async def _qualified_configuration(session: Session, block: Block | None, value: str) -> str:
+    """Return the name of a user's text search configuration with its schema. Raise 22023 if there is none."""
+    parts = split_name(value)
+    async with session.context.using_newest_catalog(block) as catalog:
+        oid = find_search_oid(CatalogContext(catalog, session.context.info), "regconfig", parts)
+        if oid is None:
+            raise SETTINGS["default_text_search_config"].invalid(value)
+        stored = catalog.by_id(oid)
+        return qualified(catalog, stored, ()) if isinstance(stored, SearchConfigurationDesc) else value
 
 
 def _set_value(node: ast.SetParameter) -> str | None:

@@ -22,6 +22,7 @@ from txndb.sql.catalog.descriptors import (
     PublishedSchema,
     PublishedTable,
     SchemaDesc,
+    SearchDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
@@ -55,7 +56,7 @@ def describe(c: DdlContext, address: Address) -> str:
     found = c.catalog.descriptors[address.object_id]
     if isinstance(found, FunctionDesc):
         whole = f"function {signature_of(c.catalog, found)}"
-    elif isinstance(found, TableDesc | ViewDesc | SequenceDesc | TypeDesc):
+    elif isinstance(found, TableDesc | ViewDesc | SequenceDesc | TypeDesc | SearchDesc):
         whole = f"{noun(found)} {qualified(c.catalog, found, c.info.search_path)}"
     else:
         whole = f"{found.KIND.name} {found.name}"

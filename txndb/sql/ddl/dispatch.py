@@ -27,6 +27,7 @@ from txndb.sql.ddl import (
     schemas,
     sequences,
     tablespaces,
+    text_search,
     types,
     views,
 )
@@ -38,12 +39,14 @@ from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
+from txndb.sql.ddl.extension_domains import create_extension_with_domains
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.not_nulls import check_not_nulls
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
+from txndb.sql.ddl.range_types import create_range
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.reference_tables import check_reference_tables
 from txndb.sql.ddl.role_names import find_role
@@ -60,6 +63,12 @@ from txndb.sql.parse.ast.acl import (
     Grant,
     GrantRole,
     Policy,
+)
+from txndb.sql.parse.ast.definitions import (
+    AlterSearchConfiguration,
+    AlterSearchDictionary,
+    CreateRange,
+    CreateSearchObject,
 )
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
@@ -147,7 +156,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(AlterTrigger, alter_trigger),
     DdlStatement(DropTrigger, drop_trigger),
     DdlStatement(
-        ast.CreateExtension, extensions.create_extension, "CREATE EXTENSION", check=privileges.check_create
+        ast.CreateExtension, create_extension_with_domains, "CREATE EXTENSION", check=privileges.check_create
     ),
     DdlStatement(
         ast.UpdateExtension,
@@ -167,6 +176,16 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateTableAs, views.create_table_as, "CREATE TABLE AS"),
     DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=privileges.must_maintain),
     DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
+    DdlStatement(CreateRange, create_range, "CREATE TYPE"),
+    DdlStatement(CreateSearchObject, text_search.create_object),
+    DdlStatement(
+        AlterSearchDictionary, text_search.alter_dictionary, check=_owner_of(ObjectKind.SEARCH_DICTIONARY)
+    ),
+    DdlStatement(
+        AlterSearchConfiguration,
+        text_search.alter_configuration,
+        check=_owner_of(ObjectKind.SEARCH_CONFIGURATION),
+    ),
     DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
     DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of(ObjectKind.TYPE)),
     DdlStatement(
@@ -210,6 +229,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_partition_key_types(c, before)
     collations.record_collation_versions(c, before)
     check_not_nulls(c, before)
+    indexes.check_key_types(c, before)
     check_newer_properties(c, before)
     store_changes(c, before)
 

@@ -29,7 +29,7 @@ from txndb.sql.ddl.create import check_name, storable_type
 from txndb.sql.ddl.definitions import define_check, define_default
 from txndb.sql.ddl.index_columns import row_codegen
 from txndb.sql.ddl.options import record
-from txndb.sql.ddl.types import find_type_named, new_type_place
+from txndb.sql.ddl.types import check_type_id, find_type_named, new_type_place
 from txndb.sql.executor.codegen import batch_project
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.optimizer.routine_bodies import located_in
@@ -47,6 +47,7 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
             SqlState.UNDEFINED_OBJECT, f'type "{node.type.name}" does not exist', position=node.type.pos
         )
     domain = c.owned(TypeDesc(await c.new_ids(1), *place, base_oid=oid, typmod=typmod))
+    check_type_id(domain)
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     domain = with_collation(c, domain, named_collation(c, node.collation, oid, located=False))

@@ -11,7 +11,14 @@ from txndb.sql.binder.scalar.collations import user_collation
 from txndb.sql.binder.scope import must_be_here
 from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
-from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, Descriptor, SequenceDesc, TableDesc, recorded
+from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
+    Descriptor,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    recorded,
+)
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.replacements import Truncation, record_replacement
 from txndb.sql.catalog.slots import delete_slot, lock_inactive_slot, read_slots
@@ -19,7 +26,7 @@ from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl.collations import own_collation
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.databases import PERMANENT_DATABASES
-from txndb.sql.ddl.dependents import drop_objects
+from txndb.sql.ddl.dependents import describe, drop_objects
 from txndb.sql.ddl.extensions import find_extension
 from txndb.sql.ddl.lookup import find_table, maybe_table
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
@@ -27,6 +34,7 @@ from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.ddl.tablespaces import drop_tablespace
+from txndb.sql.ddl.text_search import find_search_object, maybe_search_object
 from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
@@ -100,10 +108,16 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
                 c.note(f'type "{name}" does not exist, skipping')
             if found is not None and node.kind == ObjectKind.DOMAIN and not found.base_oid:
                 raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a domain')
+            if found is not None:
+                _refuse_dropping_member(c, found)
         case ObjectKind.COLLATION:
             found = user_collation(c.statement(), name) if node.if_exists else own_collation(c, name)
             if found is None:
                 c.note(f'collation "{name}" does not exist, skipping')
+        case ObjectKind.SEARCH_CONFIGURATION | ObjectKind.SEARCH_DICTIONARY:
+            found = (maybe_search_object if node.if_exists else find_search_object)(c, node.kind, name)
+            if found is None:
+                c.note(f'{node.kind.lower()} "{name}" does not exist, skipping')
         case ObjectKind.EXTENSION:
             found = find_extension(c, name, if_exists=node.if_exists)
             if name.name == PLPGSQL.name:
@@ -123,6 +137,17 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
         case _:
             found = _relation(c, node, name)
     return None if found is None else Address(found.id)
+
+
+def _refuse_dropping_member(c: DdlContext, type_: TypeDesc) -> None:
+    """Raise 2BP01 for a type that can be dropped only with its extension or its range type."""
+    if type_.extension or type_.range_id:
+        owner = f"extension {type_.extension}" if type_.extension else describe(c, Address(type_.range_id))
+        raise sql_error(
+            SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+            f"cannot drop {describe(c, Address(type_.id))} because {owner} requires it",
+            hint=f"You can drop {owner} instead.",
+        )
 
 
 def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | None:

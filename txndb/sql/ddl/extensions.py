@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
+from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc, TypeDesc
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.types import new_type_place
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL, Extension
 from txndb.sql.parse import ast
 
@@ -59,9 +60,28 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
     schema = node.schema or next((s for s in c.info.effective_path(c.catalog) if s != c.info.temporary), None)
     if schema is None:
         raise sql_error(SqlState.INVALID_SCHEMA_NAME, "no schema has been selected to create in")
+    for name in available.requires:
+        await _require(c, name, node)
     place = c.info.database_id, _schema_id(c, schema)
+    _check_member_schema(available, place[1])
     c.apply([c.owned(ExtensionDesc(await c.new_ids(1), *place, node.name, version, available.comment))])
     return "CREATE EXTENSION"
+
+
+async def _require(c: DdlContext, name: str, node: ast.CreateExtension) -> None:
+    """Check that an extension is installed, or install it if the statement has CASCADE."""
+    if c.catalog.extension(c.info.database_id, name):
+        return
+    if not node.cascade:
+        hint = "Use CREATE EXTENSION ... CASCADE to install required extensions too."
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'required extension "{name}" is not installed', hint=hint)
+    c.note(f'installing required extension "{name}"')
+    await create_extension(c, replace(node, name=name, version=None))
+
+
+def _check_member_schema(extension: Extension, schema_id: int) -> None:
+    if extension.domains and schema_id == PG_CATALOG_OID:
+        raise FeatureNotSupportedError(f'extension "{extension.name}" cannot be in the schema pg_catalog')
 
 
 async def update_extension(c: DdlContext, node: ast.UpdateExtension) -> str:
@@ -93,7 +113,12 @@ def move_extension(c: DdlContext, node: ast.Rename) -> None:
         raise FeatureNotSupportedError(f'extension "{found.name}" does not support SET SCHEMA')
     if schema_id != found.schema_id:
         c.needs("extensions outside the schema public", node.pos, Since.EXTENSION_OBJECTS)
+        _check_member_schema(EXTENSIONS[found.name], schema_id)
         c.apply([replace(found, schema_id=schema_id)])
+        for member in c.catalog.users_of(found.database_id, found.name):
+            if isinstance(member, TypeDesc) and member.extension == found.name:
+                new_type_place(c, ast.Name((node.new, member.name)))
+                c.apply([replace(member, schema_id=schema_id)])
 
 
 async def comment_extension(c: DdlContext, name: ast.Name, text: str) -> None:

@@ -14,6 +14,8 @@ from txndb.sql.binder.scalar.collations import find_collation
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.key_versions import has_outdated_keys, without_key_version
+from txndb.sql.catalog.range_types import range_types
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.centroids import with_centroids
 from txndb.sql.ddl.context import DdlContext
@@ -28,13 +30,13 @@ from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name
-from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
+from txndb.sql.types.core import POINT, UNKNOWN, SqlType, is_user_range, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
 
 _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
-    r"|inet|cidr|(var)?bit|jsonb|vector|array|enum|range|record)(_pattern|_minmax)?_ops"
+    r"|inet|cidr|(var)?bit|jsonb|vector|cube|array|enum|range|record)(_pattern|_minmax)?_ops"
 )
 _ALIKE = ({"text", "varchar", "bpchar", "citext"}, {"inet", "cidr"}, {"bit", "varbit"}, {"oid", "int4"})
 
@@ -145,7 +147,7 @@ def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
     """
     is_ordered = method in ("btree", "hash", "brin")
     found = CLASSES.get((method, name)) if name else default_class(method, type_)
-    if not compares(type_) or not (name or found or is_ordered):
+    if not (compares(type_) or (found and found.family == "point")) or not (name or found or is_ordered):
         raise sql_error(
             SqlState.UNDEFINED_OBJECT,
             f'data type {type_.base} has no default operator class for access method "{method}"',
@@ -159,6 +161,30 @@ def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
             SqlState.DATATYPE_MISMATCH, f'operator class "{name}" does not accept data type {type_.base}'
         )
     return found
+
+
+def check_key_types(c: DdlContext, before: Catalog) -> None:
+    """Refuse keys and indexes, in the tables that changed since `before`, whose entries could not be kept in order."""
+    for _, table in c.catalog.changes_since(before):
+        for index in table.named_indexes if isinstance(table, TableDesc) else ():
+            assert isinstance(table, TableDesc)
+            for column in map(table.column_at, index.columns):
+                if column.type_oid == POINT.oid and not index.opclasses:
+                    message = 'data type point has no default operator class for access method "btree"'
+                    raise sql_error(SqlState.UNDEFINED_OBJECT, message)
+                if _has_collated_ranges(
+                    c.catalog, column
+                ):  # The index could not tell when ICU changes their order.
+                    raise FeatureNotSupportedError(
+                        "indexes over ranges with an ICU collation are not supported"
+                    )
+
+
+def _has_collated_ranges(catalog: Catalog, column: ColumnDesc) -> bool:
+    oid = column.type_oid & ~1
+    if is_user_range(oid):
+        return range_types(catalog, oid).subtype.ordering is not None
+    return any(_has_collated_ranges(catalog, field) for field in column.fields)
 
 
 def _accepts(input_type: str, type_: SqlType) -> bool:

@@ -15,6 +15,7 @@ from txndb.sql.catalog.descriptors import MAINTAIN_ID, Descriptor, FunctionDesc,
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
+from txndb.sql.ddl.text_search import SEARCH_KINDS, maybe_search_object
 from txndb.sql.ddl.types import maybe_type
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -51,6 +52,8 @@ def _no_relation(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Owned | Non
             return c.catalog.extension(here, name.name)
         case ObjectKind.COLLATION:
             return user_collation(c.statement(), name)
+        case ObjectKind.SEARCH_CONFIGURATION | ObjectKind.SEARCH_DICTIONARY:
+            return maybe_search_object(c, kind, name)
         case ObjectKind.PUBLICATION:
             return c.catalog.publication(here, name.name)
         case ObjectKind.SUBSCRIPTION:
@@ -70,6 +73,7 @@ def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: 
         ObjectKind.TYPE,
         ObjectKind.DOMAIN,
         ObjectKind.COLLATION,
+        *SEARCH_KINDS,
         ObjectKind.PUBLICATION,
         ObjectKind.SUBSCRIPTION,
     ):
@@ -125,5 +129,5 @@ def _types_of(found: Descriptor | None) -> set[int]:
     )
     typed = [(part.domain_id, part.type_oid) for part in parts]
     if isinstance(found, TypeDesc):
-        typed.append((found.domain_id, found.base_oid))
+        typed += [(found.domain_id, found.base_oid), (0, found.subtype_oid)]
     return {domain_id or type_owner(oid) for domain_id, oid in typed if domain_id or oid >= USER_TYPES}

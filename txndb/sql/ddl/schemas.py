@@ -33,6 +33,7 @@ from txndb.sql.ddl.publications.statements import own_publication, rename_public
 from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.tablespaces import rename_tablespace
+from txndb.sql.ddl.text_search import SEARCH_KINDS, find_search_object, rename_search_object
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -94,6 +95,8 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         ObjectKind.SCHEMA: _rename_schema,
         ObjectKind.EXTENSION: move_extension,
         ObjectKind.COLLATION: rename_collation,
+        ObjectKind.SEARCH_CONFIGURATION: rename_search_object,
+        ObjectKind.SEARCH_DICTIONARY: rename_search_object,
         ObjectKind.PUBLICATION: rename_publication,
         ObjectKind.SUBSCRIPTION: rename_subscription,
         ObjectKind.TABLESPACE: rename_tablespace,
@@ -165,6 +168,8 @@ def find_owned(c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bo
         return c.find_schema(name.name)
     if kind == ObjectKind.COLLATION:
         return own_collation(c, name)
+    if kind in SEARCH_KINDS:
+        return find_search_object(c, kind, name)
     if kind == ObjectKind.SUBSCRIPTION:
         return find_subscription(c, name.name)
     if kind == ObjectKind.PUBLICATION:

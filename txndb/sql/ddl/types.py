@@ -14,6 +14,7 @@ from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
+from txndb.sql.types.core import type_owner
 
 LABEL_BYTES_MAX = 63
 GAP = 1 << 32
@@ -42,8 +43,18 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
                 detail=f"Key (enumtypid, enumlabel)=({node.name.name}, {label}) already exists.",
             )
     labels = tuple(EnumLabel(at * GAP, label) for at, label in enumerate(node.labels, 1))
-    c.apply([c.owned(TypeDesc(await c.new_ids(1), *place, labels))])
+    enum = TypeDesc(await c.new_ids(1), *place, labels)
+    check_type_id(enum)
+    c.apply([c.owned(enum)])
     return "CREATE TYPE"
+
+
+def check_type_id(made: TypeDesc) -> None:
+    """Raise 54000 if a new type's id is so high that its oid would be taken for another kind of type."""
+    if type_owner(made.oid) != made.id:
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, "the cluster has run out of oids for this kind of type"
+        )
 
 
 def _check_label(label: str) -> None:
@@ -72,7 +83,7 @@ def find_type_named(c: DdlContext, name: ast.Name) -> TypeDesc:
 async def alter_enum(c: DdlContext, node: ast.AlterEnum) -> str:
     """Run ALTER TYPE … ADD VALUE or RENAME VALUE."""
     found = find_type_named(c, node.name)
-    if found.base_oid or found.composite:
+    if found.base_oid or found.composite or found.is_range:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f"{found.name} is not an enum")
     names = [label.name for label in found.labels]
     if node.old is not None:

@@ -79,6 +79,7 @@ from txndb.sql.types.core import (
     JSONPATH,
     LQUERY,
     LTXTQUERY,
+    MULTIRANGE_TYPES,
     MULTIRANGES,
     NUMERIC,
     RECORD,
@@ -126,7 +127,7 @@ _STRUCTURED_OIDS: Final = (
 _LONG_RUNNING: Final = words(
     """repeat lpad rpad replace format initcap encode decode ~~ !~~ ~~* !~~* ~ !~ ~* !~*
     regexp_like regexp_count regexp_substr regexp_instr regexp_replace crc32 crc32c casefold unicode_assigned
-    is_json"""
+    is_json word_similarity <% %> <<-> <->> strict_word_similarity <<% %>> <<<-> <->>>"""
 )
 """The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
 _READ_ONLY_SETTINGS: Final = words(
@@ -604,7 +605,11 @@ class Codegen:
 
 def has_structure(type_: SqlType) -> bool:
     """Whether a value may have millions of parts, so that functions on it call `yield_point`."""
-    return type_.kind in (ValueKind.ARRAY, ValueKind.RECORD) or type_.oid in _STRUCTURED_OIDS
+    return (
+        type_.kind in (ValueKind.ARRAY, ValueKind.RECORD)
+        or type_.oid in _STRUCTURED_OIDS
+        or type_.oid >= MULTIRANGE_TYPES
+    )
 
 
 def _may_be_large(call: Call) -> bool:

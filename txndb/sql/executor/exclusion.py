@@ -24,7 +24,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
+from txndb.sql.types.core import BOOL, SqlType, is_range
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.ordering import group_key
 from txndb.txn.api import Lock, ReadView
@@ -44,7 +44,7 @@ class Exclusion:
         self._tests = [comparison(*pair) for pair in zip(operators, kinds, strict=True)]
         self._depth = next((at for at, one in enumerate(operators) if one != "="), len(operators))
         self._prefix = index.encoder(self._depth)
-        swept = [at for at, one in enumerate(operators) if one == "&&" and kinds[at].oid in RANGE_ELEMENTS]
+        swept = [at for at, one in enumerate(operators) if one == "&&" and is_range(kinds[at].oid)]
         self._swept = (swept[0], cast(Callable[[Datum], Any], sort_key(kinds[swept[0]]))) if swept else None
 
     def _span(self, row: Row) -> bytes | None:

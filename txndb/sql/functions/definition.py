@@ -160,6 +160,8 @@ class Function(Builtin):
     """
     never_null: bool = False
     """The result is not NULL unless an argument is, so compiled code need not test it."""
+    takes_search_objects: bool = False
+    """Whether `fn` has a keyword argument `objects`, for the database's text search configurations and dictionaries."""
     is_slow: bool = False
     """Whether a call may take many milliseconds, as `crypt` does.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hmac
 import re
-from array import array
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -13,19 +12,28 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.functions import embeddings, hstore, ltree, passwords, unaccent, uuids
+from txndb.sql.functions import (
+    cubes,
+    earthdistance,
+    embeddings,
+    hstore,
+    ltree,
+    passwords,
+    trigrams,
+    unaccent,
+    uuids,
+)
 from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
 from txndb.sql.functions.string import as_rows
 from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY
+from txndb.sql.types.core import BOOL, BYTEA, CITEXT, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 _RANDOM_BYTES_MAX: Final = 1024
-_WORD: Final = re.compile(r"[^\W_]+")
 
 
 def _with_flag_i(fn: Implementation, flags_at: int = 2) -> Implementation:
@@ -65,31 +73,6 @@ def _citext() -> Iterator[Builtin]:
     yield SetFunction("regexp_split_to_table", args, TEXT, as_rows(split), optional=1)
     matches = as_rows(_with_flag_i(regexfns.regexp_matches))
     yield SetFunction("regexp_matches", args, TEXT_ARRAY, matches, optional=1)
-
-
-def _trigrams(text: str) -> set[str]:
-    padded = {f"  {word} " for word in _WORD.findall(lower(text))}
-    return {word[at : at + 3] for word in padded for at in range(len(word) - 2)}
-
-
-def _real(value: float) -> float:
-    return array("f", (value,))[0]
-
-
-def _similarity(a: str, b: str) -> float:
-    """Return the share of their trigrams that two texts have in common."""
-    ones = _trigrams(a)
-    others = _trigrams(b)
-    return _real(len(ones & others) / (len(ones | others) or 1))
-
-
-def _pg_trgm() -> Iterator[Builtin]:
-    yield Function("similarity", (TEXT, TEXT), FLOAT4, _similarity)
-    yield Function("show_trgm", (TEXT,), TEXT_ARRAY, lambda text: sorted(_trigrams(text)))
-    yield Operator("<->", (TEXT, TEXT), FLOAT4, lambda a, b: _real(1 - _similarity(a, b)))
-    yield Operator(
-        "%", (TEXT, TEXT), BOOL, lambda c, a, b: _similarity(a, b) >= c.similarity_threshold, needs="session"
-    )
 
 
 def _algorithm(name: str) -> str:
@@ -148,6 +131,10 @@ class Extension:
 
     If false, they appear only in a database that has installed the extension or has an object that uses it.
     """
+    requires: tuple[str, ...] = ()
+    """The extensions that must be installed first."""
+    domains: tuple[str, ...] = ()
+    """The CREATE DOMAIN statements of its domains, which are stored like those of users. `{}` stands for the schema."""
     newer_versions: tuple[str, ...] = ()
     """The versions that PostgreSQL 18 has in addition."""
 
@@ -186,7 +173,7 @@ _AVAILABLE: Final = (
         13567,
         ("1.3", "1.4", "1.5", "1.6"),
         "text similarity measurement and index searching based on trigrams",
-        _pg_trgm,
+        trigrams.members,
     ),
     Extension(
         "btree_gist",
@@ -211,6 +198,26 @@ _AVAILABLE: Final = (
         ltree.members,
         since=Since.LTREE,
         newer_versions=("1.3",),
+    ),
+    _added(
+        "cube",
+        13576,
+        ("1.2", "1.3", "1.4", "1.5"),
+        "data type for multidimensional cubes",
+        cubes.members,
+        since=Since.SPATIAL_TYPES,
+    ),
+    _added(
+        "earthdistance",
+        13577,
+        ("1.1",),
+        "calculate great-circle distances on the surface of the Earth",
+        earthdistance.members,
+        since=Since.SPATIAL_TYPES,
+        trusted=False,
+        requires=("cube",),
+        domains=(earthdistance.DOMAIN,),
+        newer_versions=("1.2",),
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

@@ -19,6 +19,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.representations import INT4, parse_bool
 from txndb.sql.types.search import matching, queries, words
+from txndb.sql.types.search.configurations import Configuration
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import Vector
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
@@ -79,7 +80,7 @@ class _Text:
     A token whose lexeme occurs in the query is called a hit.
     """
 
-    def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
+    def __init__(self, configuration: Configuration, text: str, query: Query, options: Options) -> None:
         self._query = query
         self._options = options
         named = [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
@@ -87,7 +88,7 @@ class _Text:
         prefixes = tuple(one.text for one in named if one.prefix)
         self.tokens: list[words.Token] = []
         self._is_hit: list[bool] = []
-        for token in words.tokens(oid, text):
+        for token in words.tokens(configuration, text):
             yield_point()
             self.tokens.append(token)
             self._is_hit.append(
@@ -232,9 +233,9 @@ class _Text:
         return "".join(parts)
 
 
-def headline(oid: int, text: str, query: str, options: str = "") -> str:
+def headline(configuration: Configuration, text: str, query: str, options: str = "") -> str:
     given = _options(options)
-    found = _Text(oid, text, _without_weights(queries.load(query)), given)
+    found = _Text(configuration, text, _without_weights(queries.load(query)), given)
     if given.maxfragments:
         return found.show(found.fragments())
     return found.show([(0, len(found.tokens) - 1)] if given.highlightall else found.best())

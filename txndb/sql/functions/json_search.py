@@ -15,6 +15,7 @@ from txndb.sql.functions.headlines import headline
 from txndb.sql.large_values import joined, pause
 from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sql.types.search import words
+from txndb.sql.types.search.configurations import Configuration
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 
 _STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
@@ -38,7 +39,7 @@ def _unquote(token: str) -> str:
     return str(load(canonical(token))) if "\\" in token else token.strip('"')
 
 
-def to_vector(configuration: int, document: str, wanted: str = '"string"') -> str:
+def to_vector(configuration: Configuration, document: str, wanted: str = '"string"') -> str:
     """Implement `to_tsvector`, `json_to_tsvector` and `jsonb_to_tsvector`. `wanted` lists the kinds of tokens."""
     kinds = load(wanted) if wanted[0] == "[" else [load(wanted)]
     if any(kind not in (*_INDEXED_KINDS, "all") for kind in kinds):
@@ -53,7 +54,9 @@ def to_vector(configuration: int, document: str, wanted: str = '"string"') -> st
     return words.to_vector(configuration, *texts)
 
 
-def mark_matches(configuration: int, document: str, query: str, options: str = "", *, is_jsonb: bool) -> str:
+def mark_matches(
+    configuration: Configuration, document: str, query: str, options: str = "", *, is_jsonb: bool
+) -> str:
     """Implement `ts_headline`, which replaces each string by its headline. Only jsonb keeps its white space."""
 
     def marked_tokens() -> Iterator[str]:

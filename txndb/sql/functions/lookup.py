@@ -28,15 +28,40 @@ from txndb.sql.functions.definition import (
     added,
     identity,
 )
-from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, volatility_of
+from txndb.sql.functions.ranges import user_overloads
+from txndb.sql.functions.registry import (
+    AGGREGATES,
+    FUNCTIONS,
+    OPERATORS,
+    SET_FUNCTIONS,
+    overloads_of,
+    volatility_of,
+)
 from txndb.sql.functions.resolve import AmbiguousError, bind_polymorphic, choose, concrete
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import ANY, UNKNOWN, SqlType, all_types, array_of, element_of, format_type
+from txndb.sql.types.core import (
+    ANY,
+    CUBE,
+    POINT,
+    UNKNOWN,
+    VOID,
+    RangeTypes,
+    SqlType,
+    all_types,
+    array_of,
+    element_of,
+    format_type,
+    is_range,
+    is_user_range,
+)
 from txndb.sql.types.ordering import elements, sort_key
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
+
+Ranges = tuple[RangeTypes, ...]
+"""The users' range types that a call's arguments belong to."""
 
 _CAST_NAMES: Final = {t.name: t for t in all_types() if t.category not in "PXA"}
 _DISTINCT: Final = ("IS DISTINCT FROM", "IS NOT DISTINCT FROM")
@@ -75,6 +100,22 @@ def _candidates(overloads: Sequence[B], count: int) -> list[B]:
     return found
 
 
+def _of_user_ranges(kind: type[B], name: str, actual: Types, ranges: Ranges) -> list[B]:
+    """Return the overloads of a name for the users' range types among the arguments.
+
+    Without `ranges`, which needs the catalog, these are only the overloads whose arguments have one type.
+    """
+    if not ranges:
+        own = (type_ for type_ in dict.fromkeys(actual) if is_user_range(type_.oid))
+        ranges = tuple(RangeTypes(VOID, *((t, VOID) if is_range(t.oid) else (VOID, t))) for t in own)
+    return [
+        one
+        for types in ranges
+        for one in user_overloads(types)
+        if isinstance(one, kind) and type(one) is kind and one.name == name and one.arg_types
+    ]
+
+
 def _bind_types(overload: B, actual: Types) -> B:
     """Replace the polymorphic types of an overload by those of the call."""
     element = bind_polymorphic(overload.args, actual)
@@ -85,15 +126,18 @@ def _bind_types(overload: B, actual: Types) -> B:
 def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
     """Choose the best overload for the argument types `oids`, or return None if none fits.
 
-    If the call is ambiguous, try again without the overloads of hstore, ltree and vector. These are available
-    even when the extension is not installed, so they must not make an otherwise valid call ambiguous.
+    If the call is ambiguous, try again without the overloads of cube, hstore, ltree, vector and point. These are
+    available without being asked for, so they must not make an otherwise valid call ambiguous.
     """
     try:
         return choose(candidates, oids)
     except AmbiguousError:
-        if found := choose(
-            [one for one in candidates if one.extension not in ("hstore", "ltree", "vector")], oids
-        ):
+        older = [
+            one
+            for one in candidates
+            if one.extension not in ("cube", "hstore", "ltree", "vector") and POINT not in one.arg_types
+        ]
+        if found := choose(older, oids):
             return found
         raise
 
@@ -119,14 +163,14 @@ def _specialize(found: F) -> F:
     return replace(found, fn=generic(types), needs=needs, volatility=volatility_of(found, needs))
 
 
-def resolve_function(name: str, arg_types: Sequence[SqlType]) -> Function:
+def resolve_function(name: str, arg_types: Sequence[SqlType], ranges: Ranges = ()) -> Function:
     """Return the scalar function that a call means."""
-    return _resolve_function(name, tuple(arg_types))
+    return _resolve_function(name, tuple(arg_types), ranges)
 
 
 @lru_cache(maxsize=4096)
-def _resolve_function(name: str, actual: Types) -> Function:
-    overloads = FUNCTIONS.get(name, ())
+def _resolve_function(name: str, actual: Types, ranges: Ranges) -> Function:
+    overloads: list[Function] = FUNCTIONS.get(name, []) + _of_user_ranges(Function, name, actual, ranges)
     target = _CAST_NAMES.get(name)
     if (
         target is not None
@@ -139,8 +183,17 @@ def _resolve_function(name: str, actual: Types) -> Function:
             function = Function(
                 name, actual, target, fn, source=source, needs=cast.needs, volatility=cast.volatility
             )
-            return added(cast.since_postgres, function)[0] if cast.since_postgres else function
+            since_postgres = 15 if target in (POINT, CUBE) else cast.since_postgres
+            return added(since_postgres, function)[0] if since_postgres else function
     return _specialize(_choose(name, actual, overloads))
+
+
+def resolve_constructor(name: str, types: RangeTypes, result: SqlType, actual: Types) -> Function:
+    """Return the constructor of a user's range or multirange type, whose name is `name`."""
+    declared = next(
+        one for one in user_overloads(types) if isinstance(one, Function) and one.name == result.name
+    )
+    return _choose(name, actual, list(overloads_of(replace(declared, name=f"{name} {result.oid}"))))
 
 
 def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
@@ -187,14 +240,14 @@ def resolve_set(name: str, arg_types: Types) -> SetFunction:
     return replace(found, columns=found.columns or ((found.result, name),))
 
 
-def resolve_aggregate(name: str, arg_types: Sequence[SqlType]) -> Aggregate:
+def resolve_aggregate(name: str, arg_types: Sequence[SqlType], ranges: Ranges = ()) -> Aggregate:
     """Return the aggregate that a call means. `count(*)` is count without arguments."""
-    return _resolve_aggregate(name, tuple(arg_types))
+    return _resolve_aggregate(name, tuple(arg_types), ranges)
 
 
 @lru_cache(maxsize=1024)
-def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
-    found = _choose(name, actual, AGGREGATES.get(name, ()))
+def _resolve_aggregate(name: str, actual: Types, ranges: Ranges) -> Aggregate:
+    found = _choose(name, actual, AGGREGATES.get(name, []) + _of_user_ranges(Aggregate, name, actual, ranges))
     pairs = zip(found.arg_types, actual, strict=True)
     types = tuple(
         want.with_collation(have.collation) if want.sorts_by_collation else want for want, have in pairs
@@ -206,19 +259,23 @@ def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
 
 
 @lru_cache(maxsize=4096)
-def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> Operator:
+def resolve_operator(name: str, left: SqlType | None, right: SqlType | None, ranges: Ranges = ()) -> Operator:
     """Return the operator that `left name right` means. A prefix operator has no `left`."""
     name = "<>" if name == "!=" else name
     if name in _DISTINCT:
         return _distinct(name, resolve_operator("=", left or UNKNOWN, right or UNKNOWN))
     actual = tuple(t for t in (left, right) if t is not None)
-    return _collated(_specialize(_bind_types(declared_operator(name, left, right), actual)), actual)
+    return _collated(_specialize(_bind_types(declared_operator(name, left, right, ranges), actual)), actual)
 
 
-def declared_operator(name: str, left: SqlType | None, right: SqlType | None) -> Operator:
+def declared_operator(
+    name: str, left: SqlType | None, right: SqlType | None, ranges: Ranges = ()
+) -> Operator:
     """Return the declaration that `left name right` resolves to, which may have polymorphic types."""
     actual = tuple(t for t in (left, right) if t is not None)
-    candidates = _candidates(OPERATORS.get(name, ()), len(actual))
+    candidates = _candidates(
+        OPERATORS.get(name, []) + _of_user_ranges(Operator, name, actual, ranges), len(actual)
+    )
     oids = tuple(t.oid for t in actual)
     known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
     exact = known * len(oids) if len(known) == 1 else oids  # An untyped operand first takes the other's type.

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterator
-from functools import partial
-from typing import Final
+from functools import lru_cache, partial
+from typing import Any, Final
 
 from txndb.primitives.datum import Datum
+from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, collect, skip_null, swapped
-from txndb.sql.types.core import BOOL, MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType, type_by_oid
+from txndb.sql.types.core import BOOL, MULTIRANGES, RANGE_ELEMENTS, TEXT, RangeTypes, SqlType, type_by_oid
 from txndb.sql.types.nested import multiranges, ranges
+from txndb.sql.types.nested.range_bounds import bound_of, value_of
 
 _POSITIONS: Final[dict[str, Callable[[str, str], bool]]] = {
     "<<": ranges.left_of,
@@ -36,23 +39,34 @@ def _on_hulls(fn: Callable[..., Datum], *values: str) -> Datum:
 
 
 def _accessors(element: SqlType, t: SqlType) -> Iterator[Function]:
-    yield Function("lower", (t,), element, partial(_read_bounds, lambda bounds: bounds.lower, None))
-    yield Function("upper", (t,), element, partial(_read_bounds, lambda bounds: bounds.upper, None))
+    yield Function("lower", (t,), element, partial(_read_bounds, lambda bounds: value_of(bounds.lower), None))
+    yield Function("upper", (t,), element, partial(_read_bounds, lambda bounds: value_of(bounds.upper), None))
     yield Function("isempty", (t,), BOOL, lambda value: value == ranges.EMPTY)
     for name, read in _PROPERTIES.items():
         yield Function(name, (t,), BOOL, partial(_read_bounds, read, False))
 
 
+def _containment(
+    element: SqlType, t: SqlType, contains_bound: Callable[[str, Datum], bool]
+) -> Iterator[Operator]:
+    def contains(value: str, item: Datum) -> bool:
+        return contains_bound(value, bound_of(element, item))
+
+    yield Operator("@>", (t, element), BOOL, contains)
+    yield Operator("<@", (element, t), BOOL, swapped(contains))
+
+
 def _range(element: SqlType, t: SqlType) -> Iterator[Builtin]:
-    yield Function(t.name, (element, element, TEXT), t, ranges.constructor(t.oid), optional=1, strict=False)
+    yield Function(
+        t.name, (element, element, TEXT), t, ranges.constructor(t.oid, element), optional=1, strict=False
+    )
     yield from _accessors(element, t)
     yield Function("range_merge", (t, t), t, ranges.merge)
     for symbol, test in _POSITIONS.items():
         yield Operator(symbol, (t, t), BOOL, test)
     yield Operator("@>", (t, t), BOOL, ranges.contains)
     yield Operator("<@", (t, t), BOOL, swapped(ranges.contains))
-    yield Operator("@>", (t, element), BOOL, ranges.contains_element)
-    yield Operator("<@", (element, t), BOOL, swapped(ranges.contains_element))
+    yield from _containment(element, t, ranges.contains_element)
     yield Operator("&&", (t, t), BOOL, ranges.overlaps)
     yield Operator("+", (t, t), t, ranges.union)
     yield Operator("*", (t, t), t, ranges.intersection)
@@ -72,8 +86,7 @@ def _multirange(element: SqlType, single: SqlType, t: SqlType) -> Iterator[Built
         yield Operator("@>", pair, BOOL, lambda a, b: not multiranges.difference(b, a))
         yield Operator("<@", pair, BOOL, lambda a, b: not multiranges.difference(a, b))
         yield Operator("&&", pair, BOOL, lambda a, b: bool(multiranges.intersection(a, b)))
-    yield Operator("@>", (t, element), BOOL, multiranges.contains_element)
-    yield Operator("<@", (element, t), BOOL, swapped(multiranges.contains_element))
+    yield from _containment(element, t, multiranges.contains_element)
     yield Operator("+", (t, t), t, multiranges.of)
     yield Operator("*", (t, t), t, multiranges.intersection)
     yield Operator("-", (t, t), t, multiranges.difference)
@@ -90,6 +103,25 @@ def _builtins() -> Iterator[Builtin]:
         single = type_by_oid(range_oid)
         yield from _range(element, single)
         yield from _multirange(element, single, type_by_oid(multirange_oid))
+
+
+def _compare(test: Callable[[Any, Any], bool], key: Callable[[str], Any], a: str, b: str) -> bool:
+    return test(key(a), key(b))
+
+
+@lru_cache(maxsize=256)
+def user_overloads(types: RangeTypes) -> list[Builtin]:
+    """Return the functions, operators and aggregates of a user's range type and its multirange type.
+
+    The constructors have the names "range" and "multirange".
+    """
+    overloads = [*_range(types.subtype, types.range), *_multirange(*types)]
+    for type_, key in ((types.range, ranges.order_key), (types.multirange, multiranges.order_key)):
+        for symbol, word in WORDS.items():
+            overloads.append(
+                Operator(symbol, (type_, type_), BOOL, partial(_compare, getattr(operator, word), key))
+            )
+    return overloads
 
 
 BUILTINS: Final = tuple(_builtins())

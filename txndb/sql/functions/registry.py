@@ -24,6 +24,7 @@ from txndb.sql.functions import (
     math,
     network,
     ordered_sets,
+    points,
     random_values,
     ranges,
     regexp,
@@ -65,6 +66,7 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
     *math.BUILTINS,
     *network.BUILTINS,
     *ordered_sets.BUILTINS,
+    *points.BUILTINS,
     *random_values.BUILTINS,
     *ranges.BUILTINS,
     *regexp.BUILTINS,
@@ -101,7 +103,7 @@ def _by_name(kind: type[B]) -> dict[str, list[B]]:
             continue
         if isinstance(declared, Function) and declared.needs:
             declared = replace(declared, volatility=volatility_of(declared, declared.needs))
-        if declared.args and (extension := type_extension(declared.args[0])):
+        if declared.args and not declared.extension and (extension := type_extension(declared.args[0])):
             declared = replace(declared, extension=extension)
         assert isinstance(declared, kind)
         for overload in overloads_of(declared):

@@ -18,10 +18,11 @@ from txndb.sql.functions.definition import (
     Operator,
     SetFunction,
     Types,
+    added,
     swapped,
 )
 from txndb.sql.functions.headlines import headline
-from txndb.sql.functions.unaccent import remove_accents
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     BOOL,
     CHAR_INTERNAL,
@@ -30,6 +31,7 @@ from txndb.sql.types.core import (
     INT4,
     JSON,
     JSONB,
+    OID,
     RECORD,
     REGCONFIG,
     REGDICTIONARY,
@@ -43,6 +45,15 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
+from txndb.sql.types.search.configurations import (
+    BUILT_IN,
+    DEFAULT_PARSER,
+    TOKEN_NUMBERS,
+    TOKEN_TYPES,
+    Configuration,
+    SearchObjects,
+)
+from txndb.sql.types.textio import parse_text
 
 
 def _join(sign: str, a: str, b: str) -> str:
@@ -57,13 +68,18 @@ def _lexemes(query: str) -> set[str]:
     return {one.text for one in queries.nodes(queries.load(query)) if isinstance(one, queries.Lexeme)}
 
 
-def _lexize(dictionary: int, word: str) -> list[str] | None:
+def _lexize(oid: int, word: str, *, objects: SearchObjects = BUILT_IN) -> list[str] | None:
     """Implement `ts_lexize`. The result is empty for a stop word, and NULL if the dictionary does not apply."""
-    if dictionary == words.UNACCENT:
-        plain = remove_accents(word)
-        return None if plain == word else [plain]
-    lexeme = words.lexize(dictionary, word)
-    return [lexeme] if lexeme else []
+    dictionary = objects.dictionary(oid)
+    if (lexeme := dictionary.lexize(word)) is None:
+        return None
+    return [lexeme] if lexeme or dictionary.template == "unaccent" else []
+
+
+def _token_types(parser: int | str) -> Iterator[tuple[Datum, ...]]:
+    if parser not in (DEFAULT_PARSER, "default", "pg_catalog.default"):
+        raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search parser "{parser}" does not exist')
+    return ((number, name, TOKEN_TYPES[name]) for name, number in TOKEN_NUMBERS.items())
 
 
 def _unnest(vector: str) -> Iterator[tuple[Datum, ...]]:
@@ -72,24 +88,43 @@ def _unnest(vector: str) -> Iterator[tuple[Datum, ...]]:
         yield lexeme, list(places) or None, weights or None
 
 
-def _default_config(fn: Implementation) -> Implementation:
-    return lambda ctx, *args: fn(words.configuration(ctx.search_configuration), *args)
+def _default_oid(ctx: EvalContext) -> int:
+    oid: int = parse_text(REGCONFIG, ctx.search_configuration, ctx)
+    return oid
 
 
-def _text_matches(oid: int, text: str, query: str) -> bool:
-    return matching.matches(words.to_vector(oid, text), query)
+def _with_given(fn: Implementation) -> Implementation:
+    """Adapt a function whose first argument is a `Configuration`, so that it takes the oid of one."""
+
+    def call(oid: int, *args: Datum, objects: SearchObjects = BUILT_IN) -> Datum:
+        return fn(objects.configuration(oid), *args)
+
+    return call
 
 
-def _plain_matches(oid: int, text: str, query: str) -> bool:
-    return _text_matches(oid, text, words.plain_query(oid, query))
+def _with_default(fn: Implementation) -> Implementation:
+    """Adapt a function whose first argument is a `Configuration`, so that it uses the session's."""
+
+    def call(ctx: EvalContext, *args: Datum, objects: SearchObjects = BUILT_IN) -> Datum:
+        return fn(objects.configuration(_default_oid(ctx)), *args)
+
+    return call
+
+
+def _text_matches(configuration: Configuration, text: str, query: str) -> bool:
+    return matching.matches(words.to_vector(configuration, text), query)
+
+
+def _plain_matches(configuration: Configuration, text: str, query: str) -> bool:
+    return _text_matches(configuration, text, words.plain_query(configuration, query))
 
 
 def _configured(name: str, args: Types, result: SqlType, fn: Implementation) -> Iterator[Function]:
     """Yield two overloads of a text search function: one takes a configuration first, and the other uses
     the session's.
     """
-    yield Function(name, (REGCONFIG, *args), result, fn)
-    yield Function(name, args, result, _default_config(fn), needs="session")
+    yield Function(name, (REGCONFIG, *args), result, _with_given(fn), takes_search_objects=True)
+    yield Function(name, args, result, _with_default(fn), needs="session", takes_search_objects=True)
 
 
 def _headlines(document: SqlType, fn: Implementation) -> Iterator[Function]:
@@ -118,13 +153,18 @@ def _outside_trigger() -> None:
     raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "trigger functions can only be called as triggers")
 
 
+_TOKEN_COLUMNS: Final = ((INT4, "tokid"), (TEXT, "alias"), (TEXT, "description"))
 TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column")
 BUILTINS: Final[tuple[Builtin, ...]] = (
     *(Function(name, (), TRIGGER, _outside_trigger, volatility="v") for name in TRIGGER_FUNCTIONS),
     Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches, aliases=("@@@",)),
     Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches), aliases=("@@@",)),
-    Operator("@@", (TEXT, TSQUERY), BOOL, _default_config(_text_matches), needs="session"),
-    Operator("@@", (TEXT, TEXT), BOOL, _default_config(_plain_matches), needs="session"),
+    Operator(
+        "@@", (TEXT, TSQUERY), BOOL, _with_default(_text_matches), needs="session", takes_search_objects=True
+    ),
+    Operator(
+        "@@", (TEXT, TEXT), BOOL, _with_default(_plain_matches), needs="session", takes_search_objects=True
+    ),
     Operator("||", (TSVECTOR, TSVECTOR), TSVECTOR, vectors.concatenate),
     Operator("||", (TSQUERY, TSQUERY), TSQUERY, partial(_join, "|")),
     Operator("&&", (TSQUERY, TSQUERY), TSQUERY, partial(_join, "&")),
@@ -132,7 +172,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("<->", (TSQUERY, TSQUERY), TSQUERY, _phrase),
     Operator("@>", (TSQUERY, TSQUERY), BOOL, lambda a, b: _lexemes(a) >= _lexemes(b)),
     Operator("<@", (TSQUERY, TSQUERY), BOOL, lambda a, b: _lexemes(a) <= _lexemes(b)),
-    Function("get_current_ts_config", (), REGCONFIG, _default_config(int), needs="session"),
+    Function("get_current_ts_config", (), REGCONFIG, _default_oid, needs="session"),
     *_configured("to_tsvector", (TEXT,), TSVECTOR, words.to_vector),
     *_configured("to_tsvector", (JSON,), TSVECTOR, json_search.to_vector),
     *_configured("to_tsvector", (JSONB,), TSVECTOR, json_search.to_vector),
@@ -150,7 +190,14 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("tsquery_phrase", (TSQUERY, TSQUERY, INT4), TSQUERY, _phrase, optional=1),
     Function("numnode", (TSQUERY,), INT4, lambda query: len(list(queries.nodes(queries.load(query))))),
     Function("querytree", (TSQUERY,), TEXT, queries.show_indexable),
-    Function("ts_lexize", (REGDICTIONARY, TEXT), TEXT_ARRAY, _lexize),
+    Function("ts_lexize", (REGDICTIONARY, TEXT), TEXT_ARRAY, _lexize, takes_search_objects=True),
+    *added(
+        15,
+        *(
+            SetFunction("ts_token_type", (t,), RECORD, _token_types, columns=_TOKEN_COLUMNS)
+            for t in (OID, TEXT)
+        ),
+    ),
     SetFunction(
         "unnest",
         (TSVECTOR,),

@@ -1,75 +1,27 @@
-"""The extension unaccent, which removes accents and spells ligatures and signs in ASCII, as PostgreSQL 15 does.
-
-Most replacements are derived from a character's Unicode decomposition or name. Results may be stored in indexes, so the
-replacements must stay stable.
-"""
+"""The functions of the extension unaccent."""
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from collections.abc import Iterator
-from functools import cache
-from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.definition import Builtin, Function
 from txndb.sql.types.core import REGDICTIONARY, TEXT
-from txndb.sql.types.search.words import UNACCENT
-
-_REGULAR: Final = """
-c0-19e 1a0-1e1 1e4-1fb 200-21f 221 224-249 24c-2ab 300-362 386-3ce 1d00-1d0f 1d18-1d22 1d6b-1d99 1e00-1e9a 1ea0-1f70
-1f72 1f74 1f76 1f78 1f7a 1f7c 1f80-1fba 1fbc 1fc2-1fc8 1fca 1fcc 1fd0-1fd2 1fd6-1fda 1fe0-1fe2 1fe4-1fea 1fec 1ff2-1ff8
-1ffa 1ffc 2024-2026 203c 2047-2049 2100-211d 2121 2124-2128 212c-217f 2474-24b5 2a74-2c7a 2c7e-2c7f 3371-3377 337a-3394
-3399-339e 33a9-33dd a730-a761 a790-a793 a7a0-a7aa fb00-fb06 fe10-fe19 fe30 fe35-fe48 fe50-fe6b ff01-ff5e 1f100-1f129
-"""
-"""The code points, as hexadecimal ranges, whose replacement `_plain` can derive from Unicode data."""
-_IRREGULAR: Final = """
-¡! ©(C) «<< \u00ad- ®(R) ±+/- »>> ¼1/4 ½1/2 ¾3/4 ¿? ÐD ×* ÞTH ßss ðd ÷/ þth ıi ĸq ŉ'n ŊN ŋn
-ŒOE œoe ƉD ƐE ƖI ȷj ɛe ɟj ɡg ɧh ʥdz ʹ' ʺ" ʻ' ʼ' ʽ' ˂< ˃> ˄^ ˆ^ ˈ' ˋ` ː: ˖+ ˗- ˜~ \u034f ЁЕ
-ёе ᴃB ᴆD ᵻI ᵾU ᶓe ẜs ẝs ẞSS ỺLL ỻll ỼV ỽv ‐- ‑- ‒- –- —- ―- ‖|| ‘' ’' ‚, ‛' “" ”" „,, ‟" ′'
-″" ‹< ›> ⁄/ ⁅[ ⁆] ⁎* ₠CE ₢Cr ₣Fr. ₤L. ₧Pts ₹Rs ₺TL \u20dd \u20de \u20df \u20e0 \u20e2 \u20e3
-\u20e4 ℃°C ℉°F ℌx ℗(P) ℘P ℞Rx ⅐1/7 ⅑1/9 ⅒1/10 ⅓1/3 ⅔2/3 ⅕1/5 ⅖2/5 ⅗3/5 ⅘4/5 ⅙1/6 ⅚5/6 ⅛1/8
-⅜3/8 ⅝5/8 ⅞7/8 ⅟1/ ↉0/3 −- ∕/ ∖\\ ∣| ∥|| ≪<< ≫>> ⦅(( ⦆)) 、, 。. 〇0 〈< 〉> 《<< 》>> 〔[ 〕] 〘[ 〙]
-〚[ 〛] 〝" 〞" ㎧m/s ㎮rad/s ㏆C/kg ㏗pH ㏞V/m ㏟A/m ꝆL ꝇl ꝤTH ꝥth ꝦTH ꝧth ꝱd ꝲl ꝳm ꝴn ꝵr ꝶR ꝷt ꝹD ꝺd
-ꝻF ꝼf ꞆT ꞇt ︑, ︒. ︱- ︲- ︹[ ︺] ︽<< ︾>> ︿< ﹀> ﹑, ﹘- ﹝[ ﹞] ｟(( ｠)) ｡. ､, ￩<- ￫->
-"""
-"""The replacements that cannot be derived. Each entry is a character followed by its replacement, as in `ßss`."""
-_LATIN: Final = re.compile(
-    r"LATIN (?:(SMALL|CAPITAL) LETTER|LETTER SMALL CAPITAL) ([A-Z]{1,2})(?: WITH .*| BAR| DIGRAPH)?"
-)
+from txndb.sql.types.search.accents import remove_accents
+from txndb.sql.types.search.configurations import BUILT_IN, SearchObjects
 
 
-def _plain(character: str) -> str:
-    name = unicodedata.name(character, "")
-    base = "".join(one for one in unicodedata.normalize("NFKD", character) if not unicodedata.combining(one))
-    if base.isascii():
-        return base.strip()
-    if found := _LATIN.fullmatch(name):
-        return found[2].lower() if found[1] == "SMALL" else found[2]
-    return base if "GREEK" in name and unicodedata.category(character) in ("Ll", "Lu", "Lt") else character
-
-
-@cache
-def _replacements() -> dict[int, str]:
-    spans = ([int(end, 16) for end in span.split("-")] for span in _REGULAR.split())
-    table = {point: _plain(chr(point)) for span in spans for point in range(span[0], span[-1] + 1)}
-    return table | {ord(word[0]): word[1:] for word in _IRREGULAR.split()}
-
-
-def remove_accents(text: str) -> str:
-    return text if text.isascii() else text.translate(_replacements())
-
-
-def _by_dictionary(oid: int, text: str) -> str:
-    if oid != UNACCENT:
+def _by_dictionary(oid: int, text: str, *, objects: SearchObjects = BUILT_IN) -> str:
+    if objects.dictionary(oid).template != "unaccent":
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, "unaccent() supports only the dictionary named unaccent"
+            SqlState.FEATURE_NOT_SUPPORTED, "unaccent() supports only dictionaries of the template unaccent"
         )
     return remove_accents(text)
 
 
 def members() -> Iterator[Builtin]:
     yield Function("unaccent", (TEXT,), TEXT, remove_accents, volatility="s")
-    yield Function("unaccent", (REGDICTIONARY, TEXT), TEXT, _by_dictionary, volatility="s")
+    yield Function(
+        "unaccent", (REGDICTIONARY, TEXT), TEXT, _by_dictionary, volatility="s", takes_search_objects=True
+    )

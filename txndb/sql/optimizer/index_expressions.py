@@ -63,10 +63,17 @@ def inverted_searches(scan: Scan, filters: Sequence[Expr]) -> Iterator[tuple[Inv
                 if column in key and not columns_of(value) and not is_volatile(value):
                     key_position = key.index(column)
                     opclass = index.classes[key_position]
+                    if opclass.family == "range" and not _has_numeric_ends(value):
+                        continue
                     if operator in opclass.operators and (
                         opclass.family != "scalar" or _have_same_encoding(column, side, value)
                     ):
                         yield InvertedSearch(index, key_position, operator, value), condition
+
+
+def _has_numeric_ends(value: Expr) -> bool:
+    """Whether an index of ranges can be searched for a value, which is so for ranges and for numbers."""
+    return value.type.category == "R" or value.type.kind in (ValueKind.INT, ValueKind.DECIMAL)
 
 
 def _have_same_encoding(*exprs: Expr) -> bool:
@@ -80,7 +87,7 @@ def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
     """Yield a binary operator as (left, operator, right), and also commuted if possible."""
     if isinstance(condition, Call) and condition.operator and len(condition.args) == 2:
         yield condition.args[0], condition.name, condition.args[1]
-        if condition.name in ("<@", "@>", "&&", "@@", "=", "-|-"):
+        if condition.name in ("<@", "@>", "&&", "@@", "=", "-|-", "~="):
             yield (
                 condition.args[1],
                 {"<@": "@>", "@>": "<@"}.get(condition.name, condition.name),

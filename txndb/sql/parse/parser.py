@@ -32,12 +32,12 @@ from txndb.sql.parse.tokens import Token, check_length, tokenize
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _DDL_VERBS: Final = words("create drop alter")
 _TWO_WORDS: Final = words(
-    """access event foreign materialized operator text user default large procedural trusted"""
+    """access event foreign materialized operator user default large procedural trusted"""
 )
 _OBJECTS: Final = words(
     """access aggregate cast collation conversion default domain event extension foreign function group
     language large materialized operator owned policy procedural procedure role routine rule
-    schema sequence server statistics system tablespace text transform trigger trusted type user view"""
+    schema sequence server statistics system tablespace transform trigger trusted type user view"""
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)

@@ -5,13 +5,16 @@ from __future__ import annotations
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.catalog.text_search import compile_search_objects
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.trigger_events import TriggerEvent
+from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.search import words
 
 
-def update_search_column(firing: TriggerEvent) -> Record:
+def update_search_column(firing: TriggerEvent, env: EvalContext) -> Record:
     """Return the new row with its tsvector column computed. The trigger's arguments name the tsvector column, the
     text search configuration (or a column that holds it), and the source text columns.
     """
@@ -35,7 +38,7 @@ def update_search_column(firing: TriggerEvent) -> Record:
                 SqlState.NULL_VALUE_NOT_ALLOWED, f'configuration column "{configuration}" must not be null'
             )
     elif "." in configuration:
-        oid = words.configuration(configuration)
+        oid = parse_text(REGCONFIG, configuration, env)
     else:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
@@ -46,7 +49,11 @@ def update_search_column(firing: TriggerEvent) -> Record:
     if firing.old is not None and not is_assigned and all(row[at] == firing.old[at] for at in places):
         return row
     cells: list[Datum] = list(row)
-    cells[place] = words.to_vector(oid, *(row[at] for at in places if row[at] is not None), gap=0)
+    session = session_of(env)
+    objects = compile_search_objects(session.catalog.search_objects(session.info.database_id))
+    cells[place] = words.to_vector(
+        objects.configuration(oid), *(row[at] for at in places if row[at] is not None), gap=0
+    )
     return type(row)(cells)
 
 

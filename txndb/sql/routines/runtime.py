@@ -235,7 +235,7 @@ class Routines:
         trigger = firing.trigger
         table = firing.table
         if trigger.built_in:
-            return update_search_column(firing)
+            return update_search_column(firing, self._context.env)
         call, constants = self.call_stack.cached(
             ("trigger", trigger.id), lambda st: _of_trigger(st, trigger, table)
         )

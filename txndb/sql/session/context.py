@@ -164,6 +164,10 @@ class SessionContext:
         self.env.styles = settings.styles()
         self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
+        self.env.word_similarity_threshold = float(settings.get("pg_trgm.word_similarity_threshold"))
+        self.env.strict_word_similarity_threshold = float(
+            settings.get("pg_trgm.strict_word_similarity_threshold")
+        )
         self.env.is_replica = settings.get("session_replication_role") == "replica"
         self.env.hnsw_ef_search = int(settings.get("hnsw.ef_search"))
         self.env.ivfflat_probes = int(settings.get("ivfflat.probes"))

@@ -22,8 +22,9 @@ from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
-from txndb.sql.types.search.words import CONFIGURATIONS
+from txndb.sql.types.search.configurations import NAMES, built_in_oid
 from txndb.sql.types.text.identifiers import parse_ident
+from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.zones import fixed_zone, session_zone
 
 _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
@@ -89,15 +90,13 @@ MESSAGE_LEVELS: Final = {
 
 
 def _search_configuration(value: str) -> str:
+    """Normalize the name of a built-in configuration. A user's one is looked up by SET, and whenever it is used."""
     try:
-        name = ".".join(parse_ident(value)).removeprefix("pg_catalog.")
+        name = ".".join(map(quote_ident, parse_ident(value)))
     except SqlError:
         raise sql_error(SqlState.INVALID_NAME, "invalid name syntax") from None
-    if name not in CONFIGURATIONS.values():
-        raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, f'default_text_search_config "{name}" is not supported'
-        )
-    return f"pg_catalog.{name}"
+    oid = built_in_oid("regconfig", name)
+    return name if oid is None else f"pg_catalog.{NAMES['regconfig'][oid]}"
 
 
 def _grant_options(value: str) -> str | None:

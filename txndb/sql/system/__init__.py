@@ -55,6 +55,7 @@ from txndb.sql.system import (
     statistics,
     subscriptions,
     table_statistics,
+    text_search,
     transactions,
     triggers,
     views,
@@ -79,6 +80,7 @@ _MODULES: Final = (
     publications,
     roles,
     subscriptions,
+    text_search,
     views,
 )
 _WAITING: Final = (database_statistics, statements, table_statistics)

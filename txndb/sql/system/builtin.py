@@ -24,11 +24,13 @@ from txndb.sql.catalog.descriptors import (
     PG_CATALOG_OID,
     ROOT_ROLE_ID,
     ArgumentDesc,
+    Callee,
     SequenceDesc,
     TypeDesc,
     recorded,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
+from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Operator
@@ -46,16 +48,19 @@ from txndb.sql.types.core import (
     CHAR_INTERNAL,
     CSTRING,
     DEFINITIONS,
+    FLOAT8,
     INT4,
     MULTIRANGES,
     NAME,
     OID,
+    POINT,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
     ROW_TYPES,
     SqlType,
     all_types,
+    is_multirange,
     type_by_oid,
     type_extension,
 )
@@ -109,6 +114,7 @@ OPERATOR_CLASSES: Final = (
     (14242, "btree_hstore_ops", 0, 13904, ""),
     (14243, "halfvec_ops", 0, 13906, ""),
     (14244, "ltree_ops", 0, 13908, ""),
+    (14245, "cube_ops", 0, 13914, ""),
 )
 OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPERATOR_CLASSES} | {
     1043: 3126,
@@ -121,7 +127,7 @@ _MULTIRANGE_CLASS: Final = 10080
 
 def btree_class(type_oid: int) -> int:
     """Return the oid of a type's default B-tree operator class, or 0 if it has none."""
-    if type_oid in MULTIRANGES:
+    if is_multirange(type_oid):
         return _MULTIRANGE_CLASS
     generic = _OPERATOR_CLASS_BY_CATEGORY.get(type_by_oid(type_oid).category, 0)
     return OPERATOR_CLASS_BY_TYPE.get(type_oid, generic)
@@ -147,7 +153,7 @@ _ALIGNMENTS: Final = {
     **dict.fromkeys(
         words("timetz interval record anyarray anycompatiblearray tsrange tstzrange int8range"), "d"
     ),
-    **dict.fromkeys(words("tsmultirange tstzmultirange int8multirange"), "d"),
+    **dict.fromkeys(words("tsmultirange tstzmultirange int8multirange point cube"), "d"),
     "macaddr8": "i",
     "tid": "s",
 }
@@ -156,6 +162,7 @@ _STORAGES: Final = {
     "inet": "m",
     "cidr": "m",
     "tsquery": "p",
+    "cube": "p",
     "int2vector": "p",
     "oidvector": "p",
 }
@@ -165,7 +172,12 @@ _WITHOUT_UNDERSCORE: Final = words(
     varchar tsvector tsquery citext"""
 )
 _PREFIXES: Final = {"money": "cash_", "refcursor": "text"}
-_SUBSCRIPTS: Final = {"name": "raw_array_subscript_handler", "jsonb": "jsonb_subscript_handler"}
+_SUBSCRIPTS: Final = {
+    "name": "raw_array_subscript_handler",
+    "point": "raw_array_subscript_handler",
+    "jsonb": "jsonb_subscript_handler",
+}
+_FIXED_ELEMENTS: Final = {NAME.oid: CHAR_INTERNAL.oid, POINT.oid: FLOAT8.oid}
 
 
 def _io_functions(type_: SqlType) -> tuple[str, ...]:
@@ -204,7 +216,7 @@ def type_facts(oid: int) -> TypeFacts:
         element = type_facts(type_.element)
         align = "d" if element.align == "d" else "i"
         collation = element.collation
-    kind = {"P": "p", "X": "p", "C": "c", "E": "e", "R": "m" if oid in MULTIRANGES else "r"}.get(
+    kind = {"P": "p", "X": "p", "C": "c", "E": "e", "R": "m" if is_multirange(oid) else "r"}.get(
         category, "b"
     )
     kind = "p" if type_.element == RECORD.oid else kind
@@ -443,7 +455,7 @@ class Builtins:
             "typispreferred": type_.preferred,
             "typisdefined": True,
             "typdelim": ",",
-            "typelem": CHAR_INTERNAL.oid if type_ == NAME else type_.element,
+            "typelem": _FIXED_ELEMENTS.get(type_oid, type_.element),
             "typarray": type_.array,
             **dict(zip(functions, map(self.oid_by_name, facts.functions), strict=True)),
             "typalign": facts.align,
@@ -524,6 +536,20 @@ def pg_range(view: View) -> Iterator[Row]:
             "rngcollation": 0,
             "rngsubopc": OPERATOR_CLASS_BY_TYPE[element],
         }
+    for stored in view.catalog.types(view.info.database_id):
+        if subtype_oid := stored.subtype_oid:
+            difference = stored.subtype_diff or Callee()
+            built_in_oid = function_oid(difference.name, (subtype_oid, subtype_oid)) if difference.name else 0
+            yield {
+                "rngmultitypid": range_types(view.catalog, stored.oid).multirange.oid,
+                "rngtypid": stored.oid,
+                "rngsubtype": subtype_oid,
+                "rngcollation": stored.collation.oid
+                if stored.collation
+                else type_facts(subtype_oid).collation,
+                "rngsubopc": btree_class(subtype_oid),
+                "rngsubdiff": difference.function_id or built_in_oid,
+            }
 
 
 def pg_enum(view: View) -> Iterator[Row]:

@@ -34,6 +34,7 @@ from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.system.view_origins import rule_action
 from txndb.sql.types.core import DEFINITIONS, ROW_TYPES, type_extension
 from txndb.sql.types.operator_classes import CLASSES
+from txndb.sql.types.search.dictionaries import TEMPLATES, UNACCENT
 
 _SELECT_EVENT: Final = "1"
 
@@ -100,6 +101,8 @@ def _row(source: Location, target: Location, kind: str) -> Row:
 def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
     """Yield the extension, the system catalog and the oid of each built-in object that can belong to an extension."""
     yield "plpgsql", "pg_language", LANGUAGES["plpgsql"]
+    yield "unaccent", "pg_ts_dict", UNACCENT
+    yield "unaccent", "pg_ts_template", TEMPLATES["unaccent"]
     yield from ((one.extension, "pg_proc", one.oid) for one in builtins.functions)
     yield from ((one.extension, "pg_type", one.oid) for one in DEFINITIONS.values())
     yield from (
@@ -124,6 +127,9 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
         installed[EXTENSIONS[extension.name].id] = own = locate(extension)
         if extension.schema_id != PG_CATALOG_OID:
             yield _row(own, ("pg_namespace", extension.schema_id, 0), "n")
+        for required in (catalog.extension(here, name) for name in EXTENSIONS[extension.name].requires):
+            if required is not None:
+                yield _row(own, locate(required), "n")
     for name, system_catalog, oid in _members(builtins):
         if name and EXTENSIONS[name].id in installed:
             yield _row((system_catalog, oid, 0), installed[EXTENSIONS[name].id], "e")
@@ -133,6 +139,7 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
         *catalog.types(here),
         *catalog.functions(here),
         *catalog.collations(here),
+        *catalog.search_objects(here),
     ):
         own = _located(catalog, Address(found.id))
         yield _row(own, ("pg_namespace", found.schema_id, 0), "n")
@@ -146,15 +153,16 @@ def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
             if source.part == "default" and not has_default(_column(found, source.key)):
                 continue
             if target.object_id in installed:
-                yield _row(_located(catalog, source), installed[target.object_id], "n")
+                yield _row(_located(catalog, source), installed[target.object_id], "e" if automatic else "n")
             # The target may be an extension, or a constant's object in another database.
             if target.object_id not in catalog.descriptors:
                 continue
             is_identity = (
                 isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity
             )
+            is_internal = is_identity or (automatic and isinstance(found, TypeDesc))
             yield _row(
-                _located(catalog, source), _located(catalog, target), "i" if is_identity else "na"[automatic]
+                _located(catalog, source), _located(catalog, target), "i" if is_internal else "na"[automatic]
             )
 
 

@@ -66,5 +66,6 @@ def pg_available_extension_versions(view: View) -> Iterator[Row]:
                 "trusted": one.trusted,
                 "relocatable": one is not PLPGSQL,
                 "schema": "pg_catalog" if one is PLPGSQL else None,
+                "requires": list(one.requires) or None,
                 "comment": one.comment,
             }

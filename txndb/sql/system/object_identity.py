@@ -280,6 +280,9 @@ _CATALOGS: Final = {
             ("pg_collation", "collation", "coll"),
             ("pg_statistic_ext", "statistics object", "stx"),
             ("pg_ts_config", "text search configuration", "cfg"),
+            ("pg_ts_dict", "text search dictionary", "dict"),
+            ("pg_ts_parser", "text search parser", "prs"),
+            ("pg_ts_template", "text search template", "tmpl"),
             ("pg_opclass", "operator class", "opc"),
             ("pg_opfamily", "operator family", "opf"),
         )

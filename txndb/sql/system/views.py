@@ -4,24 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Final
 
 from txndb.encoding.values import Interval
 from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.setting_descriptions import describe_setting
 from txndb.sql.catalog.tablespaces import tablespace_name
 from txndb.sql.system.objects import index_definition, schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
-from txndb.sql.types.search.words import CONFIGURATIONS
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING, DAYLIGHT_SAVING
 from txndb.sql.types.zones import named_zones, zone_by_name
-
-_DEFAULT_PARSER: Final = 3722
 
 
 def pg_tables(view: View) -> Iterator[Row]:
@@ -178,8 +174,3 @@ def pg_timezone_abbrevs(view: View) -> Iterator[Row]:
     for name in sorted({*ABBREVIATIONS, *CHANGING}):
         offset = Interval(0, 0, zone_by_name(name).offset_at(now_us) * 1_000_000)
         yield {"abbrev": name.upper(), "utc_offset": offset, "is_dst": name in DAYLIGHT_SAVING}
-
-
-def pg_ts_config(view: View) -> Iterator[Row]:
-    shared = {"cfgnamespace": PG_CATALOG_OID, "cfgowner": ROOT_ROLE_ID, "cfgparser": _DEFAULT_PARSER}
-    return ({"oid": oid, "cfgname": name, **shared} for oid, name in CONFIGURATIONS.items())

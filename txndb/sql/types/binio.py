@@ -19,16 +19,16 @@ from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
-    RANGE_ELEMENTS,
     SqlType,
     element_of,
     find_type,
     format_type,
-    type_by_oid,
+    is_multirange,
     typmod_applier,
     values_of,
 )
 from txndb.sql.types.nested import multiranges, ranges
+from txndb.sql.types.nested.range_bounds import bound_of, value_of
 from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.ordering import lower_bounds
 from txndb.sql.types.representations import (
@@ -39,7 +39,7 @@ from txndb.sql.types.representations import (
     decode_text,
     struct_decoder,
 )
-from txndb.sql.types.textio import text_decoder, text_encoder
+from txndb.sql.types.textio import range_subtype, text_decoder, text_encoder
 
 _INT4: Final = struct.Struct("!i")
 _UINT4: Final = struct.Struct("!I")
@@ -58,11 +58,9 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
     found = values_of(sql_type).encode
     if found is not None:
         return found
-    if sql_type.oid in MULTIRANGES:
-        return partial(_encode_multirange, binary_encoder(type_by_oid(MULTIRANGES[sql_type.oid])))
-    if sql_type.oid in RANGE_ELEMENTS:
-        encode_bound = binary_encoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
-        return lambda value: _encode_range(value, encode_bound)
+    if sql_type.category == "R":
+        encode_range = partial(_encode_range, sql_type.oid, ctx)
+        return partial(_encode_multirange, encode_range) if is_multirange(sql_type.oid) else encode_range
     if sql_type.kind == ValueKind.STR:
         return str.encode
     if sql_type.kind == ValueKind.INT:
@@ -98,11 +96,9 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     found = values_of(sql_type).decode
     if found is not None:
         return found
-    if sql_type.oid in MULTIRANGES:
-        return partial(_decode_multirange, binary_decoder(type_by_oid(MULTIRANGES[sql_type.oid])))
-    if sql_type.oid in RANGE_ELEMENTS:
-        decode_bound = binary_decoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
-        return lambda data: _decode_range(sql_type.oid, data, decode_bound)
+    if sql_type.category == "R":
+        decode_range = partial(_decode_range, MULTIRANGES.get(sql_type.oid, sql_type.oid), ctx)
+        return partial(_decode_multirange, decode_range) if is_multirange(sql_type.oid) else decode_range
     if sql_type.kind == ValueKind.STR:
         return decode_text
     if sql_type.kind == ValueKind.INT:
@@ -123,14 +119,15 @@ _LOWER_INFINITE = 8
 _UPPER_INFINITE = 16
 
 
-def _encode_range(value: str, encode: Encoder) -> bytes:
+def _encode_range(oid: int, ctx: EvalContext, value: str) -> bytes:
     """Encode a range as a byte of flags, followed by the length and the bytes of each bound that it has."""
     found = ranges.parts(value)
     if found is None:
         return bytes((_EMPTY,))
     flags = _LOWER_INCLUDED * found.lower_included | _UPPER_INCLUDED * found.upper_included
     flags |= _LOWER_INFINITE * (found.lower is None) | _UPPER_INFINITE * (found.upper is None)
-    bounds = [encode(bound) for bound in (found.lower, found.upper) if bound is not None]
+    encode = binary_encoder(range_subtype(oid, ctx), ctx)
+    bounds = [encode(value_of(bound)) for bound in (found.lower, found.upper) if bound is not None]
     return bytes((flags,)) + b"".join(_INT4.pack(len(bound)) + bound for bound in bounds)
 
 
@@ -152,13 +149,15 @@ def _decode_multirange(decode: Decoder, data: bytes) -> str:
     return multiranges.make(found)
 
 
-def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
+def _decode_range(oid: int, ctx: EvalContext, data: bytes) -> str:
     if not data:
         bad_binary("range")
     flags = data[0]
     at = 1
     if flags & _EMPTY:
         return ranges.EMPTY
+    subtype = range_subtype(oid, ctx)
+    decode = binary_decoder(subtype, ctx)
     bounds: list[Datum] = []
     for infinite in (_LOWER_INFINITE, _UPPER_INFINITE):
         if flags & infinite:
@@ -167,7 +166,7 @@ def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
         size = int.from_bytes(data[at : at + 4], "big")
         if at + 4 + size > len(data):
             raise sql_error(SqlState.PROTOCOL_VIOLATION, "insufficient data left in message")
-        bounds.append(decode(data[at + 4 : at + 4 + size]))
+        bounds.append(bound_of(subtype, decode(data[at + 4 : at + 4 + size])))
         at += 4 + size
     lower, upper = bounds
     return ranges.make(oid, lower, upper, bool(flags & _LOWER_INCLUDED), bool(flags & _UPPER_INCLUDED))

@@ -375,7 +375,9 @@ def _input_cast(target: SqlType) -> Cast | None:
         return None
     parse = text_parser(target if target.oid == t.INTERVAL.oid else target.base)
     element = find_type(target.element)
-    if target.name not in ("regconfig", "regdictionary") and (  # Their names are all built in.
+    if target.oid in t.SEARCH_OIDS:  # Unlike in PostgreSQL, indexes may use this cast.
+        return Cast(lambda ctx, text: parse(text, ctx), None, _SESSION, "i")
+    if (
         _reads_session(target)
         or target.oid in _TEXT_NEEDS_SESSION
         or (element is not None and element.oid in _TEXT_NEEDS_SESSION)
@@ -448,7 +450,7 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
     if target_oid in (t.ANY.oid, t.ANYELEMENT.oid, t.ANYCOMPATIBLE.oid):
         return True
     if target_oid == t.ANYENUM.oid:
-        return t.USER_TYPES <= source_oid < t.ROW_TYPES and source_oid % 2 == 0
+        return t.USER_TYPES <= source_oid < t.RANGE_TYPES and source_oid % 2 == 0
     if source_oid == t.RECORD.oid and target_oid >= t.ROW_TYPES:
         return target_oid % 2 == 0  # The binder converts the record field by field.
     source = find_type(source_oid)

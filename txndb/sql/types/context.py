@@ -35,6 +35,9 @@ class Names(Protocol):
     def field_oids(self, oid: int) -> list[tuple[int, int]]:
         """The base type and the declared type of each attribute of a composite type. A dropped type has none."""
 
+    def range_subtype(self, oid: int) -> Any:
+        """The type of the bounds of a user's range or multirange type, with the range's collation."""
+
     def enum_number(self, oid: int, label: str) -> int:
         """Return the integer that represents an enum label internally. Raise 22P02 for an unknown label."""
 
@@ -97,6 +100,8 @@ class EvalContext:
     styles: Styles = USUAL_STYLES
     search_configuration: str = "english"
     similarity_threshold: float = 0.3
+    word_similarity_threshold: float = 0.6
+    strict_word_similarity_threshold: float = 0.5
     is_replica: bool = False
     """Whether `session_replication_role` is `replica`, which switches off foreign keys and ordinary triggers."""
     hnsw_ef_search: int = 40

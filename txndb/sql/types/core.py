@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import lru_cache, partial
-from typing import Any, Final, ParamSpec
+from typing import Any, Final, NamedTuple, ParamSpec
 
 import msgspec
 
@@ -25,7 +25,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
-from txndb.sql.types import embeddings, hstore, ltree, typmods
+from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.representations import Representation, ValueKind
@@ -271,6 +271,12 @@ _of_ltree: Final = partial(_define, stored_since=Since.LTREE, extension="ltree")
 LTREE: Final = _of_ltree(13908, 13909, "ltree", "U", ltree.PATHS)
 LQUERY: Final = _of_ltree(13910, 13911, "lquery", "U", ltree.PATTERNS, ordered=False, comparisons=False)
 LTXTQUERY: Final = _of_ltree(13912, 13913, "ltxtquery", "U", ltree.SEARCHES, ordered=False, comparisons=False)
+CUBE: Final = _define(
+    13914, 13915, "cube", "U", cubes.VALUES, stored_since=Since.SPATIAL_TYPES, extension="cube"
+)
+POINT: Final = _define(
+    600, 1017, "point", "G", points.VALUES, ordered=False, comparisons=False, stored_since=Since.SPATIAL_TYPES
+)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
@@ -286,13 +292,18 @@ REGOPERATOR: Final = _reg(2204, 2209, "regoperator")
 REGCLASS: Final = _reg(2205, 2210, "regclass")
 REGTYPE: Final = _reg(2206, 2211, "regtype")
 REGDICTIONARY: Final = _internal(
-    3769, 3770, "regdictionary", "N", values.REGDICTIONARY, stored_since=Since.CATALOG_TYPE_COLUMNS
+    3769,
+    3770,
+    "regdictionary",
+    "N",
+    Representation(ValueKind.INT, 4),
+    stored_since=Since.CATALOG_TYPE_COLUMNS,
 )
 REGNAMESPACE: Final = _reg(4089, 4090, "regnamespace")
 REGROLE: Final = _reg(4096, 4097, "regrole")
 REGCOLLATION: Final = _reg(4191, 4192, "regcollation")
 REGCONFIG: Final = _internal(
-    3734, 3735, "regconfig", "N", values.REGCONFIG, stored_since=Since.BUILT_IN_TRIGGERS
+    3734, 3735, "regconfig", "N", Representation(ValueKind.INT, 4), stored_since=Since.BUILT_IN_TRIGGERS
 )
 
 TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
@@ -329,6 +340,8 @@ TYPE_EXTENSIONS: Final = {one.name: one.extension for one in DEFINITIONS.values(
 _EXTENSIONS: Final = {
     oid: d.extension for d in DEFINITIONS.values() if d.extension for oid in (d.oid, d.array)
 }
+SEARCH_OIDS: Final = frozenset((REGCONFIG.oid, REGDICTIONARY.oid))
+"""The types that name text search objects. Unlike those below, they mostly name built-in ones, without the catalog."""
 _OBJECT_NAMES: Final = {
     one.oid for one in (REGPROC, REGPROCEDURE, REGCLASS, REGTYPE, REGNAMESPACE, REGROLE, REGCOLLATION)
 }
@@ -337,6 +350,9 @@ USER_TYPES: Final = 1 << 30
 """The first oid of user-defined types. An enum type has an even oid, and its array type the next odd one."""
 ROW_TYPES: Final = USER_TYPES + (1 << 29)
 """The first oid of composite types and table row types, which are numbered in the same way."""
+RANGE_TYPES: Final = USER_TYPES + (1 << 28)
+MULTIRANGE_TYPES: Final = RANGE_TYPES + (1 << 27)
+"""The first oids of users' range and multirange types, which lie between those of enums and of composite types."""
 USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
     "user type owners", default=()
 )
@@ -348,7 +364,32 @@ USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
 
 def type_owner(oid: int) -> int:
     """Return the id of the type, table or view from which a user-defined type's or array type's oid is derived."""
-    return (oid - (ROW_TYPES if oid >= ROW_TYPES else USER_TYPES)) // 2
+    if oid >= ROW_TYPES:
+        return (oid - ROW_TYPES) // 2
+    if oid >= MULTIRANGE_TYPES:
+        return (oid - MULTIRANGE_TYPES) // 2
+    return (oid - (RANGE_TYPES if oid >= RANGE_TYPES else USER_TYPES)) // 2
+
+
+def is_user_range(oid: int) -> bool:
+    """Whether this is the oid of a user's range or multirange type."""
+    return RANGE_TYPES <= oid < ROW_TYPES and oid % 2 == 0
+
+
+def is_range(oid: int) -> bool:
+    return oid in RANGE_ELEMENTS or (is_user_range(oid) and oid < MULTIRANGE_TYPES)
+
+
+def is_multirange(oid: int) -> bool:
+    return oid in MULTIRANGES or (is_user_range(oid) and oid >= MULTIRANGE_TYPES)
+
+
+class RangeTypes(NamedTuple):
+    """A range type with the types that belong to it."""
+
+    subtype: SqlType
+    range: SqlType
+    multirange: SqlType
 
 
 @lru_cache(maxsize=4096)
@@ -357,6 +398,9 @@ def _user_type(oid: int) -> SqlType:
         return SqlType(oid, "enum[]", ValueKind.ARRAY, -1, -1, "A", False, oid - 1, 0)
     if oid >= ROW_TYPES:
         return SqlType(oid, "composite", ValueKind.RECORD, -1, -1, "C", False, 0, oid + 1)
+    if oid >= RANGE_TYPES:
+        name = "multirange" if oid >= MULTIRANGE_TYPES else "range"
+        return SqlType(oid, name, ValueKind.STR, -1, -1, "R", False, 0, oid + 1)
     return SqlType(oid, "enum", ValueKind.INT, -1, 4, "E", False, 0, oid + 1)
 
 
@@ -441,6 +485,14 @@ def element_of(array: SqlType) -> SqlType | None:
 def is_type_name(name: str) -> bool:
     """Whether a built-in type has that name."""
     return name in _BY_NAME
+
+
+def yields_to_users(name: str, postgres_major: int) -> bool:
+    """Whether a user's type takes precedence over the type of pg_catalog with this name, or over its array type.
+
+    Schemas may have defined the name before txndb did, and it must keep its meaning there.
+    """
+    return postgres_major == 15 and name.removeprefix("_") == POINT.name
 
 
 def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = False) -> SqlType:

@@ -19,8 +19,8 @@ class OperatorClass(NamedTuple):
     name: str
     type_oid: int
     family: str
-    """The kind of entries that the index stores: "range", "vector", or a family listed in `gin_keys`, such as
-    "trigrams".
+    """The kind of entries that the index stores: "vector", a family in `range_keys.FAMILIES`, or one listed in
+    `gin_keys`, such as "trigrams".
     """
     operators: tuple[str, ...]
     """The operators that such an index can answer, in conditions of the form `column operator value`."""
@@ -30,7 +30,7 @@ class OperatorClass(NamedTuple):
 
     def accepts(self, type_: SqlType) -> bool:
         if self.family == "range":
-            return type_.oid in (t.RANGE_ELEMENTS if self.name == "range_ops" else t.MULTIRANGES)
+            return (t.is_range if self.name == "range_ops" else t.is_multirange)(type_.oid)
         if self.family == "trigrams":
             return type_.oid in (*t.TEXT_OIDS, t.CITEXT.oid)
         if self.type_oid in (t.ANYARRAY.oid, t.ANYENUM.oid):
@@ -72,6 +72,11 @@ def _all() -> Iterator[OperatorClass]:
     yield make(10078, "gist", "range_ops", 3831, "range", _OVERLAPS)
     yield make(10082, "gist", "multirange_ops", 4537, "range", _OVERLAPS)
     yield make(10017, "gist", "inet_ops", t.INET.oid, "scalar", ("=",), False)
+    spatial = Since.SPATIAL_TYPES
+    yield make(10061, "gist", "point_ops", t.POINT.oid, "point", ("~=", "<<", ">>", "?|"), since=spatial)
+    yield make(
+        14205, "gist", "gist_cube_ops", t.CUBE.oid, "cube", ("&&", "@>", "<@", "="), True, "cube", spatial
+    )
     paths = ("<@", "@>", "=", "~")
     yield make(14204, "gist", "gist_ltree_ops", t.LTREE.oid, "ltree", paths, True, "ltree", Since.LTREE)
     for at, (method, prefix) in enumerate((("gin", ""), ("gist", "gist_"))):

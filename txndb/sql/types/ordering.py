@@ -25,7 +25,14 @@ from txndb.primitives.datum import Datum
 from txndb.sql.large_values import PART_BYTES, paced
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.core import DEFINITIONS, JSONB, MULTIRANGES, SqlType, element_of, values_of
+from txndb.sql.types.core import (
+    DEFINITIONS,
+    JSONB,
+    SqlType,
+    element_of,
+    is_multirange,
+    values_of,
+)
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.arraytext import shape
@@ -80,7 +87,7 @@ def _usual_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
     if sql_type.kind == ValueKind.ARRAY:
         return _array_key(sql_type, key_of)
     if sql_type.category == "R":
-        return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
+        return multiranges.order_key if is_multirange(sql_type.oid) else ranges.order_key
     if sql_type.kind != ValueKind.RECORD:
         return values_of(sql_type).order
     collations = tuple(
@@ -109,7 +116,7 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
         assert element is not None
         return "bytes", _array_form(element)
     if sql_type.category == "R":
-        return "bytes", multiranges.key_form if sql_type.oid in MULTIRANGES else ranges.key_form
+        return "bytes", multiranges.key_form if is_multirange(sql_type.oid) else ranges.key_form
     if sql_type.ordering and (key := sort_key(sql_type)):
         return "bytes", key
     return values_of(sql_type).key

@@ -28,7 +28,7 @@ from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import decimals, money, notation
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
-from txndb.sql.types.search import queries, vectors, words
+from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.whitespace import BLANKS
 
 Parser = Callable[[str, EvalContext], Datum]
@@ -497,12 +497,6 @@ OID: Final = _integer("oid", _UINT4)
 PG_LSN: Final = Representation(ValueKind.BYTES, lsn.LSN_BYTES, _plain(lsn.parse), lsn.show, bytes, lsn.decode)
 TID: Final = Representation(ValueKind.INT, 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
 XID: Final = _integer("xid", _UINT4)
-REGCONFIG: Final = Representation(
-    ValueKind.INT, 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))
-)
-REGDICTIONARY: Final = Representation(
-    ValueKind.INT, 4, _plain(words.dictionary), lambda oid: words.DICTIONARIES.get(oid, str(oid or "-"))
-)
 FLOAT4: Final = Representation(
     ValueKind.FLOAT, 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")
 )

@@ -36,6 +36,8 @@ from txndb.sql.types.core import (
     SqlType,
     find_type,
     format_type,
+    is_multirange,
+    is_user_range,
     type_by_oid,
     typmod_applier,
     values_of,
@@ -50,6 +52,7 @@ from txndb.sql.types.nested.arraytext import (
     parse_array,
     parse_vector,
 )
+from txndb.sql.types.nested.range_bounds import bound_of
 from txndb.sql.types.nested.ranges import format_range, parse_range
 from txndb.sql.types.nested.records import Record, class_of, field_types, split_record
 from txndb.sql.types.numeric.floats import format_float
@@ -62,6 +65,8 @@ from txndb.sql.types.representations import (
     format_identity,
     parse_text_value,
 )
+from txndb.sql.types.search.configurations import NAMES as SEARCH_NAMES
+from txndb.sql.types.search.configurations import built_in_oid
 
 INPUT_ERRORS: Final = ("22", "23", "3F", "42")
 """The classes of the errors by which a type rejects its input: bad data, a domain's constraint, or an unknown name."""
@@ -73,6 +78,8 @@ def _reg_parser(kind: str) -> Parser:
             return 0
         if text.isascii() and text.isdigit():
             return int(text_parser(OID)(text, ctx))
+        if kind in SEARCH_NAMES and (oid := built_in_oid(kind, text)):
+            return oid
         if ctx.names is None:
             raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"{kind} needs a catalog to resolve {text!r}")
         return ctx.names.oid_of(kind, text)
@@ -125,6 +132,28 @@ def _parse_composite(oid: int, text: str, ctx: EvalContext) -> Record:
     return made(None if item is None else text_parser(type_)(item, ctx) for type_, item in given)
 
 
+def range_subtype(oid: int, ctx: EvalContext) -> SqlType:
+    """Return the type of the bounds of a range or multirange type."""
+    if not is_user_range(oid):
+        return type_by_oid(RANGE_ELEMENTS[MULTIRANGES.get(oid, oid)])
+    assert ctx.names is not None  # see `reads_names`
+    subtype: SqlType = ctx.names.range_subtype(oid)
+    return subtype
+
+
+def _parse_ranges(oid: int, text: str, ctx: EvalContext) -> str:
+    """Parse a range or a multirange."""
+    subtype = range_subtype(oid, ctx)
+    parse_value = text_parser(subtype)
+
+    def parse_one(written: str) -> str:
+        return parse_range(
+            MULTIRANGES.get(oid, oid), written, lambda bound: bound_of(subtype, parse_value(bound, ctx))
+        )
+
+    return multiranges.parse(text, parse_one) if is_multirange(oid) else parse_one(text)
+
+
 def _base_parser(sql_type: SqlType) -> Parser:
     if sql_type.category == "C":
         return partial(_parse_composite, sql_type.oid)
@@ -135,12 +164,8 @@ def _base_parser(sql_type: SqlType) -> Parser:
         return _reg_parser(sql_type.name)
     if sql_type.category == "E":
         return _enum_parser(sql_type.oid)
-    if sql_type.oid in MULTIRANGES:
-        parse_one = text_parser(type_by_oid(MULTIRANGES[sql_type.oid]))
-        return lambda text, ctx: multiranges.parse(text, lambda one: parse_one(one, ctx))
-    if sql_type.oid in RANGE_ELEMENTS:
-        parse_bound = text_parser(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
-        return lambda text, ctx: parse_range(sql_type.oid, text, lambda bound: parse_bound(bound, ctx))
+    if sql_type.category == "R":
+        return partial(_parse_ranges, sql_type.oid)
     if sql_type.element:
         return _array_parser(sql_type)
     if sql_type.oid == RECORD.oid:
@@ -201,12 +226,8 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
         return lambda value: format_record(_field_texts(value, ctx))
     if sql_type.oid in REG_OIDS:
         return _reg_formatter(sql_type, ctx)
-    if sql_type.oid in MULTIRANGES:
-        show = text_formatter(type_by_oid(MULTIRANGES[sql_type.oid]), ctx)
-        return lambda value: "{" + ",".join(map(show, multiranges.members(value))) + "}"
-    if sql_type.oid in RANGE_ELEMENTS:
-        show = text_formatter(type_by_oid(RANGE_ELEMENTS[sql_type.oid]), ctx)
-        return lambda value: format_range(value, show)
+    if sql_type.category == "R":
+        return _ranges_formatter(sql_type.oid, ctx)
     if sql_type.category == "E" and ctx.names is not None:
         names = ctx.names
         return lambda value: names.enum_label(sql_type.oid, value)
@@ -219,6 +240,20 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
     return str if sql_type.kind == ValueKind.INT else format_identity
 
 
+def _ranges_formatter(oid: int, ctx: EvalContext) -> Formatter:
+    """Return the output function of a range or multirange type. Like an enum, a user's needs the catalog."""
+    if is_user_range(oid) and ctx.names is None:
+        return format_identity
+    built_in = None if is_user_range(oid) else text_formatter(range_subtype(oid, ctx), ctx)
+
+    def format_one(value: str) -> str:
+        return format_range(value, built_in or text_formatter(range_subtype(oid, ctx), ctx))
+
+    if is_multirange(oid):
+        return lambda value: "{" + ",".join(map(format_one, multiranges.members(value))) + "}"
+    return format_one
+
+
 def _field_texts(value: tuple[Datum, ...], ctx: EvalContext) -> list[str | bool | None]:
     return [
         item if item is None or isinstance(item, bool) else text_formatter(type_, ctx)(item)
@@ -228,10 +263,13 @@ def _field_texts(value: tuple[Datum, ...], ctx: EvalContext) -> list[str | bool 
 
 def _reg_formatter(sql_type: SqlType, ctx: EvalContext) -> Formatter:
     kind = sql_type.name
+    search_names = SEARCH_NAMES.get(kind, {})
 
     def render(value: int) -> str:
         if value == 0:
             return "-"
+        if value in search_names:
+            return search_names[value]
         name = ctx.names.name_of(kind, value) if ctx.names is not None else None
         if name is None and kind == "regtype" and find_type(value) is not None:
             return format_type(value)

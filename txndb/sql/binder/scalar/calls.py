@@ -17,15 +17,16 @@ from txndb.sql.binder.scalar.coerce import coerce, retype, type_display
 from txndb.sql.binder.scalar.collations import input_collation, under_collation, with_derived_collation
 from txndb.sql.binder.scalar.domains import domain_of
 from txndb.sql.binder.scalar.fields import field_at
-from txndb.sql.binder.scalar.functions import CATALOG_ROWS
+from txndb.sql.binder.scalar.functions import CATALOG_ROWS, argument_names, make_range
 from txndb.sql.binder.scalar.overloads import Overload, callable_functions, choose_overload, concrete_types
-from txndb.sql.binder.scope import BindsExprs
+from txndb.sql.binder.scope import BindContext, BindsExprs
 from txndb.sql.catalog.descriptors import ROWID, ArgumentDesc, FunctionDesc, TypeDesc
 from txndb.sql.catalog.extensions import may_name_built_in
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
+from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.plan.routine_call import RoutineCall
@@ -84,7 +85,9 @@ def bind_routine(
     elsewhere = (
         len(node.name) > 1 and not may_name_built_in(st.naming, node.name) and st.has_schema(node.name[-2])
     )
-    if not (callable_functions(st, node) or procedure or elsewhere):
+    is_built_in = not (elsewhere or node.oid) and (node.name[-1] in FUNCTIONS or node.name[-1] in AGGREGATES)
+    constructed = None if procedure or is_built_in else _constructed_type(st, node)
+    if not (callable_functions(st, node) or procedure or elsewhere or constructed):
         return None
     if not (procedure or elsewhere) and any(isinstance(arg, ast.JsonSyntax) for arg in node.args):
         return None
@@ -95,6 +98,8 @@ def bind_routine(
     found = choose_overload(
         st, node, actual, [domain_of(st, *pair) for pair in zip(nodes, args, strict=True)]
     )
+    if found is None and constructed is not None:
+        return _construct(st, node, constructed, args)
     spelled = f"{'.'.join(node.name)}({', '.join(map(type_display, actual))})"
     if found is None and (procedure or not node.over):
         kind = "procedure" if procedure else "function"
@@ -129,6 +134,38 @@ def bind_routine(
     if function.aggregate or node.pos:  # other calls check EXECUTE when they run
         st.required_privileges.functions.append(function)
     return _call(binder, node, function, found, args, defined)
+
+
+def _constructed_type(st: BindContext, node: ast.FunctionCall) -> TypeDesc | None:
+    """Return the user's range or multirange type that has the name of a called function, if there is one."""
+    if node.oid:
+        stored = None if node.oid == ast.BUILT_IN else st.catalog.by_id(node.oid)
+    else:
+        here = st.info.database_id
+        schemas = st.catalog.schemas_named(here, st.schemas_of(node.name, node.pos))
+        stored = next(
+            filter(None, (st.catalog.type(here, node.name[-1], schema.id) for schema in schemas)), None
+        )
+    return stored if isinstance(stored, TypeDesc) and stored.is_range else None
+
+
+def _construct(st: BindContext, node: ast.FunctionCall, stored: TypeDesc, args: list[Expr]) -> Expr:
+    """Bind a call of a range's constructor. A stored definition names it by the id of the type."""
+    if node.star or node.distinct or node.filter or node.order_by or node.over or node.within:
+        message = f"{stored.name} is not an aggregate function"
+        raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, position=node.pos)
+    if node.variadic or argument_names(node):
+        message = "the constructor of a user's range type takes neither VARIADIC nor named arguments"
+        raise FeatureNotSupportedError(message, position=node.pos)
+    if resolver := st.resolving(node):
+        resolver.calls[node.pos] = stored.id, [None] * len(args)
+    if len(args) == 1 and args[0].type.oid in (UNKNOWN.oid, stored.oid):  # This is a cast.
+        return coerce(st, args[0], type_by_oid(stored.oid), Coercion.EXPLICIT, position=node.pos)
+    try:
+        return make_range(st, stored, args)
+    except SqlError as error:
+        error.position = error.position or node.pos
+        raise
 
 
 def _call(

@@ -27,27 +27,35 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.extensions import names_member_type
+from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
 from txndb.sql.functions.definition import identity
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
-from txndb.sql.types import format_text
+from txndb.sql.types import EvalContext, format_text, parse_text
 from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.core import (
+    CUBE,
     INTERVAL,
+    POINT,
     RECORD,
+    SEARCH_OIDS,
     TEXT,
     UNKNOWN,
     SqlType,
     array_of,
     element_of,
+    is_user_range,
     lookup_type,
     names_objects,
     type_by_oid,
 )
 from txndb.sql.types.datetime import interval
+from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
+from txndb.sql.types.search.configurations import OLDEST_OIDS
 
 
 class LiteralNeededError(Exception):
@@ -81,6 +89,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
         and can_coerce(source.oid, target.oid)
     ):
         return expr  # A cast to a polymorphic type keeps the value's own type.
+    if (target.element or target.oid) in SEARCH_OIDS and (named := _search_object(st, expr, target, context)):
+        return named
     if source.oid == UNKNOWN.oid:
         done = _coerce_unknown(st, expr, target, context, position)
         if done is not None:
@@ -93,6 +103,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
     found = find_cast(source, target, context)
+    if found is None and context == Coercion.EXPLICIT and is_user_range(source.oid):
+        found = Cast(multiranges.of) if range_types(st.catalog, source.oid).multirange == target else None
     if found is None:
         raise _no_cast(source, target, context, position)
     if found.since_postgres:
@@ -100,6 +112,29 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
         st.resolver.note_constant(expr.position, target)
     return apply_cast(expr, target, found)
+
+
+def _search_object(st: BindContext, expr: Expr, target: SqlType, context: Coercion) -> Const | None:
+    """Look up a constant name of a text search object now, so that a call with it can be folded or match an index."""
+    st.resolves_names |= bool(st.catalog.search_objects(st.info.database_id))
+    is_text = expr.type.oid == TEXT.oid and context == Coercion.EXPLICIT
+    if target.element or not (isinstance(expr, Const) and expr.value is not None):
+        return None
+    if not (is_text or expr.type.oid == UNKNOWN.oid):
+        return None
+    position = expr.position if isinstance(expr, Untyped) else 0
+    try:
+        oid = parse_text(target, expr.value, EvalContext(names=CatalogNames(st.naming)))
+    except SqlError as error:
+        if is_text:
+            return None  # The cast fails only if it is reached.
+        error.position = error.position or position
+        raise
+    if oid not in OLDEST_OIDS:
+        st.check_storable(f'"{expr.value}"', Since.SEARCH_OBJECTS)
+    if st.resolver and position:
+        st.resolver.note_constant(position, target)
+    return Const(target, oid)
 
 
 def _as_composite(st: BindContext, row: Expr, target: SqlType, context: Coercion, position: int) -> Expr:
@@ -271,6 +306,8 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
         found = type_by_oid(name.oid).with_typmod(name.typmod) if domain is None else base_type(domain)
         found = array_of(found.base).with_typmod(found.typmod) if domain and name.array_dims else found
     if resolver := st.resolving(name):
+        if (found.element or found.oid) in (POINT.oid, CUBE.oid):
+            st.check_storable(f"type {found}", Since.SPATIAL_TYPES)
         resolver.types[name.pos] = (
             node("type", domain.oid + bool(name.array_dims), -1) if domain else type_node(found)
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any, Final
 
@@ -27,14 +28,17 @@ from txndb.sql.binder.scalar.collations import (
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.definitions import Node
+from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.large_objects import has_large_object_comments
+from txndb.sql.catalog.range_types import range_types
+from txndb.sql.catalog.text_search import with_search_objects
 from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
-from txndb.sql.functions.lookup import missing, resolve_set
+from txndb.sql.functions.lookup import missing, resolve_constructor, resolve_set
 from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
@@ -69,6 +73,7 @@ from txndb.sql.types.core import (
     MULTIRANGES,
     NAME,
     NUMERIC,
+    RANGE_TYPES,
     RECORD,
     REGCLASS,
     TEXT,
@@ -77,9 +82,12 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     XID,
+    RangeTypes,
     SqlType,
     array_of,
     element_of,
+    is_multirange,
+    is_user_range,
     type_by_oid,
 )
 from txndb.sql.types.nested import multiranges
@@ -144,6 +152,9 @@ def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
     found = for_collation(found, args)
+    if found.takes_search_objects and (stored := st.catalog.search_objects(st.info.database_id)):
+        found = replace(found, fn=with_search_objects(found.fn, stored))
+        st.resolves_names = True
     return Call(
         found.result,
         found.name,
@@ -158,9 +169,26 @@ def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Cal
     )
 
 
+def _user_ranges(st: BindContext, args: Sequence[Expr]) -> tuple[RangeTypes, ...]:
+    """Return the users' range types that the arguments belong to."""
+    return tuple(
+        dict.fromkeys([range_types(st.catalog, a.type.oid) for a in args if is_user_range(a.type.oid)])
+    )
+
+
+def make_range(st: BindContext, stored: TypeDesc, args: list[Expr]) -> Call:
+    """Bind a call of the constructor of a user's range or multirange type."""
+    types = range_types(st.catalog, stored.oid)
+    actual = tuple(arg.type for arg in args)
+    return _call(st, args, resolve_constructor(stored.name, types, type_by_oid(stored.oid), actual))
+
+
 def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
     """Bind an operator and coerce its operands."""
-    found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
+    if left is not None and (left.type.oid >= RANGE_TYPES or right.type.oid >= RANGE_TYPES):
+        found = builtin.resolve_operator(name, left.type, right.type, _user_ranges(st, (left, right)))
+    else:
+        found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
     call = _call(st, (right,) if left is None else (left, right), found)
     if call.name in WORDS and call.args[0].type.sorts_by_collation:
         left, right = collated(st, call.args, for_order=call.name not in ("=", "<>"))
@@ -299,8 +327,12 @@ def make_function(
         if found.columns:
             raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
         return _catalog_call(st, name, args, found)
-    resolve = builtin.resolve_variadic if variadic else builtin.resolve_function
-    call = _call(st, args, function := resolve(name, [a.type for a in args]))
+    actual = [arg.type for arg in args]
+    if variadic:
+        function = builtin.resolve_variadic(name, actual)
+    else:
+        function = builtin.resolve_function(name, actual, _user_ranges(st, args))
+    call = _call(st, args, function)
     st.has_effects |= function.is_slow
     if st.resolver and name == call.type.name and len(args) == 1 and call.args[0].type == UNKNOWN:
         st.resolver.note_constant(getattr(args[0], "position", 0), call.type)  # `date('…')` is a cast
@@ -423,7 +455,7 @@ def make_aggregate(
         return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)
     if name in ("min", "max", "mode", "percentile_disc"):
         args[:1] = collated(st, args[:1])
-    found = builtin.resolve_aggregate(name, [a.type for a in args])
+    found = builtin.resolve_aggregate(name, [a.type for a in args], _user_ranges(st, args))
     coerced = _coerce_arguments(st, args, found)
     distinct_by_order = False
     if found.prepare:
@@ -568,8 +600,8 @@ def set_returning(
     if name in ROW_FUNCTIONS:
         message = 'a column definition list is required for functions returning "record"'
         raise sql_error(SqlState.SYNTAX_ERROR, message, position=position)
-    if name == "unnest" and len(args) == 1 and args[0].type.oid in MULTIRANGES:
-        one = type_by_oid(MULTIRANGES[args[0].type.oid])
+    if name == "unnest" and len(args) == 1 and is_multirange(oid := args[0].type.oid):
+        one = range_types(st.catalog, oid).range if is_user_range(oid) else type_by_oid(MULTIRANGES[oid])
         args = [Call(array_of(one), "ranges of", (args[0],), multiranges.members)]
     given = tuple(arg.type for arg in args)
     try:

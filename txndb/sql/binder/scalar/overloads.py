@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from txndb.errors import ignoring_expected_errors
 from txndb.sql import functions as builtin
@@ -83,7 +83,8 @@ def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[in
     """
     if not call.oid:
         return visible_functions(st, call.name, call.pos)
-    return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
+    stored = None if call.oid == ast.BUILT_IN else st.catalog.by_id(call.oid)
+    return [(0, stored)] if isinstance(stored, FunctionDesc) else []
 
 
 def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: list[str]) -> Overload | None:

@@ -1,4 +1,4 @@
-"""Binds `base[i]` and `base[l:u]` on arrays, JSONB and hstore, and assignments to them.
+"""Binds `base[i]` and `base[l:u]` on arrays, JSONB, hstore and points, and assignments to them.
 
 Consecutive brackets form one access: `a[1][2]` is an element of a two-dimensional array, and `a[1]` of that array is
 NULL. Next to a slice, a single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is an element of the
@@ -20,8 +20,20 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions import arrays, hstore
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
+from txndb.sql.types import points
 from txndb.sql.types.casts import Coercion
-from txndb.sql.types.core import CHAR_INTERNAL, HSTORE, INT4, JSONB, NAME, TEXT, SqlType, element_of
+from txndb.sql.types.core import (
+    CHAR_INTERNAL,
+    FLOAT8,
+    HSTORE,
+    INT4,
+    JSONB,
+    NAME,
+    POINT,
+    TEXT,
+    SqlType,
+    element_of,
+)
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
@@ -100,6 +112,13 @@ def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
     return coerce(binder.st, binder.bind(place.index), TEXT, Coercion.ASSIGNMENT, position=place.index.pos)
 
 
+def _point_index(binder: BindsExprs, places: list[Place]) -> Expr:
+    place = places[0]
+    if isinstance(place, ast.Slice):
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "slices of fixed-length arrays not implemented")
+    return _index(binder, place.index) if len(places) == 1 else Const(INT4, None)
+
+
 def _call(
     type_: SqlType, name: str, args: list[Expr], fn: Callable[..., Datum], *, strict: bool = True
 ) -> Call:
@@ -117,6 +136,8 @@ def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Ex
         return _call(TEXT, "hstore_subscript", [base, _hstore_key(binder, places)], hstore.fetch)
     if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
         return _call(CHAR_INTERNAL, "name_byte", [base, _index(binder, node.index)], _byte_of_name)
+    if base.type.oid == POINT.oid:
+        return _call(FLOAT8, "point_subscript", [base, _point_index(binder, places)], points.coordinate)
     element = element_of(base.type)
     if element is None:
         raise _no_subscripts(base.type, inner.pos or node.pos)
@@ -166,6 +187,9 @@ def bind_assignment(
     if column.oid == HSTORE.oid:
         args = [old, value(TEXT), _hstore_key(binder, places)]
         return _call(column, "hstore_subscript_assign", args, hstore.assign, strict=False)
+    if column.oid == POINT.oid:
+        args = [old, value(FLOAT8), _point_index(binder, places)]
+        return _call(column, "point_subscript_assign", args, points.with_coordinate, strict=False)
     element = element_of(column)
     if element is None:
         raise _no_subscripts(column, target.pos)

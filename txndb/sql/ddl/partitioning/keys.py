@@ -12,7 +12,14 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.modify.dml import bind_default
 from txndb.sql.binder.scalar.expressions import start_of
-from txndb.sql.catalog.descriptors import BoundDatum, ColumnDesc, KeyPart, PartitionBound, TableDesc
+from txndb.sql.catalog.descriptors import (
+    FIRST_USER_ID,
+    BoundDatum,
+    ColumnDesc,
+    KeyPart,
+    PartitionBound,
+    TableDesc,
+)
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_of
 from txndb.sql.catalog.renumber import holds_object_names
@@ -26,7 +33,7 @@ from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, columns_of, walk
-from txndb.sql.types.core import names_objects, type_by_oid
+from txndb.sql.types.core import SEARCH_OIDS, names_objects, type_by_oid
 from txndb.sql.types.hashing import is_hashed
 from txndb.sql.types.ordering import compares
 
@@ -172,6 +179,10 @@ async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr
     column = parent.column(part.column) or ColumnDesc(0, part.label, part.type_oid, part.typmod)
     bound = bind_default(c.statement(), column, expr)
     (value,) = await c.x.call(row_tuple(Codegen({}, 0), (bound,)), ())
+    if part.type_oid in SEARCH_OIDS and (value or 0) >= FIRST_USER_ID:  # A restore would change the value.
+        raise FeatureNotSupportedError(
+            "a partition bound cannot name a user's text search object", position=expr.pos
+        )
     return datum_of(type_by_oid(part.type_oid), value)
 
 

@@ -4,7 +4,7 @@ Terms are extracted by `txndb.sql.types.gin_keys`. Key = index prefix + an eight
 number in the index and the term + the row's encoded primary key. So the entries of one term are in primary key order.
 Their values carry no data.
 
-The term for a value of a range type (`txndb.sql.types.range_keys`) is not hashed, because searches depend on its order.
+The term for a range, cube or point (`txndb.sql.types.range_keys`) is not hashed, because searches depend on its order.
 Key = index prefix + the column's number + the term + the encoded primary key, and the entry's value repeats the encoded
 primary key.
 """
@@ -76,7 +76,9 @@ class InvertedCodec(EntryCodec):
         made = {}
         for place, position in enumerate(self.index.columns):
             if (value := row[position]) is not None and self.holds_ranges(place):
-                made[self._prefix + encode_int(place) + range_keys.term(value) + own] = own
+                made[
+                    self._prefix + encode_int(place) + range_keys.term(self._families[place], value) + own
+                ] = own
             elif value is not None:
                 made |= {
                     self._start(place, t) + own: PRESENT for t in dict.fromkeys(self._terms[place](value))
@@ -84,11 +86,11 @@ class InvertedCodec(EntryCodec):
         return made
 
     def holds_ranges(self, place: int) -> bool:
-        return self._families[place] == "range"
+        return self._families[place] in range_keys.FAMILIES
 
     def spans(self, place: int, operator: str, value: Datum) -> list[Span] | None:
         """Return the spans of the entries that may meet a condition on a range, or None if any row may."""
-        found = range_keys.bounds(operator, value)
+        found = range_keys.bounds(self._families[place], operator, value)
         start = self._prefix + encode_int(place)
         return found and [(start + first, prefix_end(start + last)) for first, last in found]
 

@@ -59,7 +59,7 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.types.casts import find_cast
-from txndb.sql.types.core import BOOL, TEXT, type_by_oid, type_extension
+from txndb.sql.types.core import BOOL, POINT, TEXT, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.txn.reads.refilter import AT_GATEWAY
@@ -224,7 +224,9 @@ def _may_be_unknown(expr: Expr) -> bool:
     """
     nodes = (expr, *expr.children())
     unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
-    return len(nodes) > 1 and any(type_extension(oid) in ("hstore", "ltree", "vector") for oid in unproven)
+    return len(nodes) > 1 and any(
+        oid == POINT.oid or type_extension(oid) in ("cube", "hstore", "ltree", "vector") for oid in unproven
+    )
 
 
 class _Writer:
@@ -294,7 +296,10 @@ class _Writer:
             return ["cast", expr.type.oid, expr.type.typmod, *args]
         if expr.operator:
             left, right = (None, arg_types[0]) if len(arg_types) == 1 else (arg_types[0], arg_types[1])
-            if builtin.resolve_operator(expr.name, left, right).fn is expr.fn:
+            operator = builtin.resolve_operator(expr.name, left, right)
+            if (
+                operator.fn is expr.fn and not operator.stored_since
+            ):  # An older leaseholder lacks a newer one.
                 return ["op", expr.name, *args]
         elif expr.name in _FUNCTIONS and builtin.resolve_function(expr.name, arg_types).fn is expr.fn:
             return self._newer("fn", expr.name, *args)

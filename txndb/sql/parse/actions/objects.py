@@ -72,7 +72,12 @@ def create_extension(
             raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=at)
         given[word] = value
     return ast.CreateExtension(
-        name.value, bool(if_not_exists), given.get("SCHEMA"), given.get("VERSION"), pos=pos
+        name.value,
+        bool(if_not_exists),
+        given.get("SCHEMA"),
+        given.get("VERSION"),
+        "CASCADE" in given,
+        pos=pos,
     )
 
 

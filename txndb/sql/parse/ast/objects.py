@@ -21,12 +21,11 @@ class CreateSchema(Statement, frozen=True, eq=False):
 
 
 class CreateExtension(Statement, frozen=True, eq=False):
-    """CREATE EXTENSION. CASCADE is not recorded, because no available extension requires another."""
-
     name: str
     if_not_exists: bool = False
     schema: str | None = None
     version: str | None = None
+    cascade: bool = False
 
 
 class UpdateExtension(Statement, frozen=True, eq=False):

@@ -1,9 +1,9 @@
-"""Ranges: int4range, int8range, numrange, daterange, tsrange, tstzrange.
+"""Ranges: int4range, int8range, numrange, daterange, tsrange, tstzrange, and those of users.
 
 A value is a text such as `[5,10)`. Its bounds are the element type's internal numbers, a NUMERIC bound has the prefix
 `n`, and a missing bound is infinite. Integer and date ranges always include the lower bound and exclude the upper
 one, so equal ranges have equal texts. Equal numranges may have different texts, so ranges are compared by
-`order_key`.
+`order_key`. `range_bounds` describes the bounds of other subtypes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import text_cache
+from txndb.sql.types.core import SqlType
 from txndb.sql.types.nested.fields import read_field
+from txndb.sql.types.nested.range_bounds import MARK, KeyedBound, bound_of, read_bound, value_of
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {
@@ -126,6 +128,8 @@ def parts(value: str) -> Range | None:
 def _number(text: str) -> Datum:
     if not text:
         return None
+    if text[0] == MARK:
+        return read_bound(text)
     return _comparable(Decimal(text[1:])) if text[0] == "n" else int(text)
 
 
@@ -160,7 +164,9 @@ def format_range(value: str, show: Callable[[Datum], str]) -> str:
     found = parts(value)
     if found is None:
         return EMPTY
-    low, high = ("" if bound is None else _quoted(show(bound)) for bound in (found.lower, found.upper))
+    low, high = (
+        "" if bound is None else _quoted(show(value_of(bound))) for bound in (found.lower, found.upper)
+    )
     return f"{value[0]}{low},{high}{value[-1]}"
 
 
@@ -188,12 +194,15 @@ def order_key(value: str) -> tuple[Any, ...]:
 
 
 def key_form(value: str) -> bytes:
-    """Return the form of a range in an index key: bytes that sort like `order_key`, with every bound as a decimal."""
+    """Return the form of a range in an index key: bytes that sort like `order_key`, with every number as a decimal."""
     written = b""
     for side in order_key(value):
         written += encode_int(side[0])
         if len(side) > 1:
-            written += encode_decimal(Decimal(side[1])) + encode_int(side[2])
+            bound = side[1]
+            written += (bound if type(bound) is KeyedBound else encode_decimal(Decimal(bound))) + encode_int(
+                side[2]
+            )
     return written
 
 
@@ -316,7 +325,7 @@ def difference(a: str, b: str) -> str:
     return EMPTY
 
 
-def constructor(oid: int) -> Callable[..., str]:
+def constructor(oid: int, subtype: SqlType) -> Callable[..., str]:
     """Return the SQL constructor function of the range type `oid`, such as `int4range(lower, upper [, bounds])`."""
 
     def build(lower: Datum, upper: Datum, bounds: str | None = "[)") -> str:
@@ -325,6 +334,8 @@ def constructor(oid: int) -> Callable[..., str]:
         if bounds not in ("[)", "[]", "()", "(]"):
             hint = 'Valid values are "[]", "[)", "(]", and "()".'
             raise sql_error(SqlState.SYNTAX_ERROR, "invalid range bound flags", hint=hint)
-        return make(oid, lower, upper, bounds[0] == "[", bounds[1] == "]")
+        return make(
+            oid, bound_of(subtype, lower), bound_of(subtype, upper), bounds[0] == "[", bounds[1] == "]"
+        )
 
     return build

@@ -1,0 +1,53 @@
+"""Range types, text search objects and spatial types survive a restore, and wait for the cluster version."""
+
+import pytest
+
+from tests.support.backup.databases import code, rows
+from tests.support.backup.databases import one as one
+from tests.support.backup.databases import other as other
+from tests.support.sql.harness import Database, error_of, run_async
+from txndb.releases.versions import Since
+
+
+@pytest.mark.parametrize("target", ["", "TABLE t"])
+def test_added_objects_are_restored_under_new_ids(one, other, tmp_path, target):
+    one.execute(
+        "CREATE EXTENSION earthdistance CASCADE; CREATE TYPE span AS RANGE (SUBTYPE = text);"
+        "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = snowball, LANGUAGE = german);"
+        "CREATE TEXT SEARCH CONFIGURATION c (PARSER = default);"
+        "ALTER TEXT SEARCH CONFIGURATION c ADD MAPPING FOR word WITH d;"
+        "CREATE TABLE t (s span DEFAULT span('a', 'b'), l regconfig DEFAULT 'c', e earth DEFAULT ll_to_earth(0, 0));"
+        "INSERT INTO t DEFAULT VALUES"
+    )
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    other.execute("CREATE TABLE takes_ids (k serial); DROP TABLE takes_ids")
+    other.execute(f"RESTORE {target} FROM '{tmp_path}'")
+    other.execute("INSERT INTO t DEFAULT VALUES")
+    query = "SELECT multirange(s)::text, to_tsvector(l, 'Häuser')::text, latitude(e) FROM t"
+    assert rows(other, query) == [("{[a,b)}", "'haus':1", 0)] * 2
+    assert code(other, "DROP TEXT SEARCH DICTIONARY d") == "2BP01"
+
+
+def test_users_types_named_point_and_cube_take_precedence(one):
+    one.execute("CREATE TYPE point AS (x int, y int); CREATE TYPE cube AS ENUM ('a')")
+    query = "SELECT ('(1,2)'::point).y, 'a'::cube::text, 'point'::regtype::oid > 600, 600::regtype::text"
+    assert rows(one, query) == [(2, "a", True, "pg_catalog.point")]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE TABLE t (p point)",
+        "CREATE EXTENSION cube",
+        "CREATE TYPE r AS RANGE (SUBTYPE = uuid)",
+        "CREATE TEXT SEARCH CONFIGURATION c (COPY = simple)",
+        "CREATE VIEW v AS SELECT to_tsvector('german', 'a')",
+        "CREATE VIEW v AS SELECT 'a' <% 'b'",
+    ],
+)
+def test_added_objects_are_refused_before_the_cluster_upgrade(statement):
+    async def run():
+        session = await Database(version=Since.RANGE_TYPES - 1).session()
+        assert (await error_of(session, statement)).code == "0A000"
+
+    run_async(run())

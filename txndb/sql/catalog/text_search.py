@@ -1,0 +1,88 @@
+"""Finds text search configurations and dictionaries by name, and prepares users' ones for the functions of text search.
+
+The binder passes all of a database's objects to such a function, so that it stays immutable and needs no session. The
+statement then depends on them all, and conflicts with DDL that changes one (rule D9).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Final
+
+from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.sql.catalog.descriptors import SearchConfigurationDesc, SearchDesc, SearchDictionaryDesc
+from txndb.sql.catalog.extensions import extension_schema
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.types.context import DEFAULT_CONTEXT
+from txndb.sql.types.representations import parse_bool
+from txndb.sql.types.search.configurations import NAMES, NOUNS, SearchObjects, built_in_oid
+from txndb.sql.types.search.dictionaries import UNACCENT, Dictionary
+from txndb.sql.types.text.strings import quote_ident
+
+DESCRIPTORS: Final[dict[str, type[SearchDesc]]] = {
+    "regconfig": SearchConfigurationDesc,
+    "regdictionary": SearchDictionaryDesc,
+}
+"""The class of descriptor for each `kind`, by which this module means the type of an object's oid."""
+
+
+def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) -> int | None:
+    """Return the oid of the configuration or dictionary with a possibly qualified name, or None."""
+    *schemas, name = parts[-2:]
+    if schemas in ([], ["pg_catalog"]) and (oid := built_in_oid(kind, f'"{name}"')):
+        return oid
+    catalog = context.catalog
+    here = context.info.database_id
+    for schema in catalog.schemas_named(
+        here, context.info.schemas_to_search(catalog, next(iter(schemas), None))
+    ):
+        if stored := catalog.search_object(here, DESCRIPTORS[kind], name, schema.id):
+            return stored.id
+    if kind != "regdictionary":
+        return None
+    return (
+        UNACCENT if name == "unaccent" else built_in_oid(kind, f'"{name}"')
+    )  # Any schema may qualify these.
+
+
+def undefined_search_object(kind: str, parts: Sequence[str]) -> SqlError:
+    return sql_error(SqlState.UNDEFINED_OBJECT, f'{NOUNS[kind]} "{".".join(parts)}" does not exist')
+
+
+def search_object_name(context: CatalogContext, kind: str, oid: int) -> str | None:
+    """Return the name of a configuration or dictionary, with its schema unless the search path finds it."""
+    if (kind, oid) == ("regdictionary", UNACCENT):
+        return f"{quote_ident(extension_schema(context, 'unaccent'))}.unaccent"
+    stored = context.catalog.by_id(oid)
+    if not isinstance(stored, DESCRIPTORS[kind]) or stored.database_id != context.info.database_id:
+        return NAMES[kind].get(oid)
+    if find_search_oid(context, kind, (stored.name,)) == oid:
+        return quote_ident(stored.name)
+    return f"{quote_ident(context.catalog.descriptors[stored.schema_id].name)}.{quote_ident(stored.name)}"
+
+
+def _dictionary(stored: SearchDictionaryDesc) -> Dictionary:
+    options = dict(stored.options)
+    return Dictionary(
+        stored.template,
+        language=options.get("language", "").lower(),
+        stop_words=options.get("stopwords", ""),
+        accepts=parse_bool(options.get("accept", "true"), DEFAULT_CONTEXT),
+    )
+
+
+@lru_cache(maxsize=64)
+def compile_search_objects(stored: tuple[SearchDesc, ...]) -> SearchObjects:
+    dictionaries = {one.id: _dictionary(one) for one in stored if isinstance(one, SearchDictionaryDesc)}
+    compile_one = SearchObjects({}, dictionaries).compile
+    configurations = (one for one in stored if isinstance(one, SearchConfigurationDesc))
+    return SearchObjects({one.id: compile_one(one.by_token_type) for one in configurations}, dictionaries)
+
+
+@lru_cache(maxsize=1024)
+def with_search_objects(fn: Callable[..., Datum], stored: tuple[SearchDesc, ...]) -> Callable[..., Datum]:
+    """Give a function its objects. The cache makes equal calls compare equal, so that they can match an index."""
+    return partial(fn, objects=compile_search_objects(stored))
