@@ -138,6 +138,45 @@ def test_template1_is_the_default_and_is_listed_once_it_is_used() -> None:
     run_async(run())
 
 
+@pytest.mark.parametrize("name", ["template0", "template1"])
+def test_role_that_takes_the_name_of_a_built_in_template_puts_nothing_into_other_databases(name: str) -> None:
+    async def run() -> None:
+        db = Database()
+        root = await db.session()
+        await root.execute("CREATE ROLE maker LOGIN CREATEDB")
+        await (await db.session(user="maker")).execute(f"CREATE DATABASE {name} IS_TEMPLATE true")
+        maker = await db.session(name, "maker")
+        await maker.execute("GRANT CREATE ON SCHEMA public TO PUBLIC")
+        await root.execute(f"CREATE DATABASE x TEMPLATE {name}")
+        may_create = "SELECT has_schema_privilege('maker', 'public', 'CREATE')"
+        assert await rows(await db.session("x"), may_create) == [(False,)]
+        await maker.execute("CREATE FUNCTION planted() RETURNS int RETURN 1")
+        assert (await error_of(root, f"CREATE DATABASE y TEMPLATE {name}")).code == "42501"
+        await maker.execute(f"CREATE DATABASE own TEMPLATE {name}")
+        await root.execute(f"ALTER DATABASE {name} OWNER TO root")
+        await root.execute(f"CREATE DATABASE y TEMPLATE {name}")
+
+    run_async(run())
+
+
+def test_empty_template_passes_on_its_locale_and_privileges_only_with_the_setting() -> None:
+    async def run() -> None:
+        db = Database()
+        session = await db.session()
+        await session.execute("CREATE DATABASE empty LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+        for name in ("empty", "template1"):
+            await (await db.session(name)).execute("GRANT CREATE ON SCHEMA public TO PUBLIC")
+        await session.execute("CREATE DATABASE as_released TEMPLATE empty")
+        await (await db.postgres18_session()).execute("CREATE DATABASE as_postgres TEMPLATE empty")
+        await session.execute("CREATE DATABASE by_default")
+        query = "SELECT 'a' < 'B', has_schema_privilege('public', 'public', 'CREATE')"
+        assert await rows(await db.session("as_released"), query) == [(False, False)]
+        assert await rows(await db.session("as_postgres"), query) == [(True, True)]
+        assert await rows(await db.session("by_default"), query) == [(False, True)]
+
+    run_async(run())
+
+
 def test_database_is_renamed_unless_it_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(databases, "SESSION_END_WAIT_S", 0)
 

@@ -102,8 +102,19 @@ async def _create_from_template(
     is_empty = not has_large_objects and all(
         isinstance(one, ExtensionDesc) for one in catalog.contents(template.id)
     )
-    # Earlier releases let everyone use an empty template, and with any locale.
-    is_open_to_all = recorded(template).get("datistemplate") or (is_empty and c.info.postgres is POSTGRES_15)
+    is_open_to_all = recorded(template).get("datistemplate")
+    is_default = is_open_to_all and template.name == TEMPLATE1
+    is_foreign = _has_taken_a_built_in_name(c, template)
+    if is_empty and (is_foreign or (c.info.postgres is POSTGRES_15 and not is_default)):
+        # Earlier releases let everyone use an empty template, and copied neither its locale nor its privileges.
+        await _create_from_empty_template(c, template, database)
+        return
+    if is_foreign:
+        raise sql_error(
+            SqlState.INSUFFICIENT_PRIVILEGE,
+            f'database "{template.name}" cannot be copied because its owner is not a superuser',
+            hint="Rename or drop it, or review its objects and make a superuser its owner.",
+        )
     if not (is_open_to_all or c.acl_checker.owns(template)):
         raise sql_error(
             SqlState.INSUFFICIENT_PRIVILEGE, f'permission denied to copy database "{template.name}"'
@@ -121,8 +132,21 @@ async def _create_from_template(
     c.unfilled = TemplateSnapshot(view, catalog, template, has_large_objects), database
 
 
+def _has_taken_a_built_in_name(c: DdlContext, template: DatabaseDesc) -> bool:
+    """Whether `template0` or `template1` belongs to another role, which is not a superuser.
+
+    Any role with CREATEDB can take these names while they are free. It must not thereby put its functions and
+    privileges into the databases of others.
+    """
+    return (
+        template.name in BUILT_IN_TEMPLATES
+        and template.owner_id != c.info.role_id
+        and not c.acl_checker.of(template.owner_id).superuser
+    )
+
+
 async def _create_from_empty_template(c: DdlContext, template: DatabaseDesc, database: DatabaseDesc) -> None:
-    """Before `Since.TEMPLATE_COPIES`, create a database with its template's extensions, and refuse other contents."""
+    """Create a database with its template's extensions. Before `Since.TEMPLATE_COPIES`, refuse other contents."""
     contents = c.catalog.dependents(template.id)
     extensions = [one for one in contents if isinstance(one, ExtensionDesc)]
     if len(extensions) < len(contents):
