@@ -301,6 +301,18 @@ def test_index_that_the_transaction_builds_from_newer_rows_is_complete_but_hidde
     )
 
 
+def test_index_on_a_materialized_view_that_is_newer_than_the_snapshot_is_hidden():
+    query = "SET enable_seqscan = off; SELECT count(v) FROM m WHERE v > 0"
+    play(
+        ("a", BEGIN),
+        ("b", "INSERT INTO t VALUES (21, 21); REFRESH MATERIALIZED VIEW m"),
+        ("a", "CREATE INDEX ON m (v); SAVEPOINT s"),
+        ("a", query, "40001"),
+        ("a", f"ROLLBACK TO s; REFRESH MATERIALIZED VIEW m; {query}", 20),
+        setup=f"{NUMBERS}; CREATE MATERIALIZED VIEW m AS TABLE t",
+    )
+
+
 @pytest.mark.parametrize("change", ["DELETE FROM t WHERE k = 20", "INSERT INTO t VALUES (21, 0)"])
 def test_migration_fails_instead_of_missing_a_write(change):
     play(

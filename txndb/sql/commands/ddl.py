@@ -91,7 +91,7 @@ async def _ddl_in_block(
     if before is not None and outcome.catalog is not None:
         if discards_rows:
             await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
-        elif block.hidden_indexes is not None:
+        elif block.hidden_indexes is not None and not isinstance(node, ast.Refresh):  # It reads the snapshot.
             await block.hidden_indexes.after_own_build(before, outcome.catalog)
     return Result(outcome.tag)
 

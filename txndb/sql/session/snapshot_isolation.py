@@ -59,8 +59,8 @@ class HiddenIndexes:
     async def after_own_build(self, old: Catalog, new: Catalog) -> None:
         """Hide the indexes that a DDL statement has built from rows that are not those of the snapshot."""
         for before, after in new.changes_since(old):
-            if not (isinstance(before, TableDesc) and isinstance(after, TableDesc)) or after.query:
-                continue  # A query fills a new table or a materialized view, and reads the snapshot.
+            if not (isinstance(before, TableDesc) and isinstance(after, TableDesc)):
+                continue  # A query fills a new table, and reads the snapshot.
             spans = list(_new_spans(before, after))
             if spans and await self._is_outdated(before):
                 self._built_from_newer_rows += spans
