@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import hashlib
+import itertools
 import time
 
 import pytest
@@ -13,7 +14,7 @@ import regex
 from tests.support.sql.harness import new_session, outcome, run_async
 from tests.support.timing import assert_fewer_steps
 from txndb.ranges.reading import ReplicaReader
-from txndb.sql.types import match_time
+from txndb.sql.types import lettercase, match_time
 from txndb.sql.types.text import patterns, strings
 
 TURN_STEPS_MAX = 3_000_000
@@ -23,6 +24,7 @@ SETUP = (
     "CREATE TABLE wide AS SELECT repeat(md5(g::text), 1000) AS w FROM generate_series(1, 30) g",
     "CREATE TABLE huge AS SELECT repeat(md5('x'), 100000) AS w",
     "LISTEN c",
+    "SELECT lo_create(7)",
 )
 SLOW = r"w ~ '^(a|aa)+\1$'"
 WORDS = "string_agg('word' || translate(g::text, '0123456789', 'abcdefghij'), ' ')"
@@ -59,6 +61,16 @@ STATEMENTS = {
         "t",
     ),
     "many notifications": ("SELECT count(pg_notify('c', g::text)) FROM generate_series(1, 50000) g", "50000"),
+    "many writes to a large object": (
+        "SELECT count(lo_put(7, g, 'x')) FROM generate_series(1, 20000) g",
+        "20000",
+    ),
+    "huge number with underscores": ("SELECT (repeat('1_', 5000000) || '1')::int", "22P02"),
+    "huge literal with underscores": ("SELECT 1" + "_1" * 2_000_000, "42601"),
+    "full case mapping of a huge string": (
+        "SELECT length(casefold(repeat('ẞ', 10000000) COLLATE pg_unicode_fast))",
+        "20000000",
+    ),
 }
 
 
@@ -134,6 +146,13 @@ def test_long_value_is_trimmed_and_translated_in_pieces_with_the_same_results(
             assert strings.btrim(text, characters) == text.strip(characters)
             assert strings.ltrim(text, characters) == text.lstrip(characters)
             assert strings.rtrim(text.encode(), characters.encode()) == text.rstrip(characters).encode()
+
+
+def test_full_case_mappings_in_chunks_have_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lettercase, "CACHED_LENGTH_MAX", 2)
+    for text in map("".join, itertools.product("Σßİ' ", repeat=4)):
+        for name in ("lower", "upper", "casefold"):
+            assert lettercase.FULL_MAPPINGS[name](text) == getattr(text, name)()
 
 
 def test_row_whose_filter_times_out_at_the_leaseholder_counts_as_matching_so_that_it_is_locked() -> None:

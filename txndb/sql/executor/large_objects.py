@@ -24,6 +24,7 @@ from txndb.sql.catalog.open_objects import OpenObject
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions.definition import CatalogFunction, added
+from txndb.sql.large_values import pause
 from txndb.sql.types.core import BYTEA, INT4, INT8, OID, VOID, SqlType
 from txndb.txn.api import ReadView, Txn
 
@@ -37,6 +38,8 @@ READ_BYTES_MAX: Final = 2**30 - 5
 DESCRIPTOR_BYTES: Final = 1024
 """The memory of an open descriptor, with the view that it keeps."""
 OIDS_SKIPPED_MAX: Final = 4096
+CALL_STEPS: Final = 64
+"""The work of one call, in the steps that `pause` counts."""
 
 
 class LargeObjectCall:
@@ -274,6 +277,7 @@ def _declare(
     writes: bool = False,
 ) -> CatalogFunction:
     def call(context: CatalogContext, *args: Datum) -> Datum:
+        pause(CALL_STEPS)  # On the leaseholder's node, a call may never have to wait.
         return wait(method(LargeObjectCall(context), *args))
 
     return CatalogFunction(

@@ -301,7 +301,7 @@ def _operator(text: str, start: int) -> Token:
 
 def _number(sql: str, text: str, start: int, end: int) -> Token:
     if _WORD_RE.match(sql, end):  # It goes on in another notation, such as 0x1F or 1_000.
-        whole = notation.NUMBER.match(sql, start)
+        whole = notation.NUMBER.match(sql, start, start + notation.LENGTH_MAX)
         assert whole is not None
         end = whole.end()
         if _JUNK_RE.match(sql, end):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
-from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined, paced
+from txndb.sql.large_values import CACHED_LENGTH_MAX, FEW_PARTS, joined
 
 
 def lower(value: str) -> str:
@@ -60,14 +61,31 @@ def _capitalized(value: str) -> Iterator[str]:
 
 
 def _full_initcap(value: str) -> str:
-    return joined("", (word.capitalize() for word in paced(_WORDS.split(value))))
+    return joined("", (word[0].capitalize() for word in _WORDS_AND_GAPS.finditer(value)))
 
 
-_WORDS: Final = re.compile(r"([\W_]+)")
+def _fully_mapped(convert: Callable[[str], str], value: str) -> str:
+    return (
+        convert(value) if len(value) <= CACHED_LENGTH_MAX else joined("", _converted_chunks(convert, value))
+    )
+
+
+def _converted_chunks(convert: Callable[[str], str], value: str) -> Iterator[str]:
+    """Convert each chunk together with its neighboring characters, which decide whether a sigma ends a word."""
+    for start in range(0, len(value), CACHED_LENGTH_MAX):
+        end = start + CACHED_LENGTH_MAX
+        before = value[max(0, start - _CONTEXT_LENGTH) : start]
+        after = value[end : end + _CONTEXT_LENGTH]
+        converted = convert(before + value[start:end] + after)
+        yield converted[len(convert(before)) : len(converted) - len(convert(after))]
+
+
+_CONTEXT_LENGTH: Final = 256
+_WORDS_AND_GAPS: Final = re.compile(r"[^\W_]+|[\W_]+")
 FULL_MAPPINGS: Final[dict[str, Callable[[str], str]]] = {
-    "lower": str.lower,
-    "upper": str.upper,
-    "casefold": str.casefold,
+    "lower": partial(_fully_mapped, str.lower),
+    "upper": partial(_fully_mapped, str.upper),
+    "casefold": partial(_fully_mapped, str.casefold),
     "initcap": _full_initcap,
 }
 """The functions of the locale PG_UNICODE_FAST, in which ß becomes SS."""

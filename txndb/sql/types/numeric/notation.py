@@ -17,6 +17,8 @@ NUMBER: Final = re.compile(
 )
 """A number without a sign, in any notation."""
 _BITS_MAX: Final = 4 * decimals.DIGITS_BEFORE_POINT_MAX
+LENGTH_MAX: Final = _BITS_MAX
+"""The largest number fits in this length even in base 2. Matching a longer text would block the event loop."""
 
 
 def decimal_text(number: str) -> str:
@@ -32,6 +34,8 @@ def decimal_text(number: str) -> str:
 def plain_input(text: str) -> str:
     """Rewrite the input of a type, which may have a sign and blanks. Text that is no number is returned unchanged."""
     signed = text.strip(BLANKS)
+    if len(signed) > LENGTH_MAX:
+        return text
     sign = signed[0] if signed.startswith(("+", "-")) else ""
     return sign + decimal_text(signed[len(sign) :]) if NUMBER.fullmatch(signed, len(sign)) else text
 
