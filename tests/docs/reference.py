@@ -322,8 +322,8 @@ def system_tables():
         parts += [f"## {schema}", f"These have rows: {filled}.", f"These are always empty: {empty}."]
     return page(
         "System tables",
-        f"""txndb has [PostgreSQL 15's catalogs and views]({POSTGRESQL}/catalogs.html), with the same columns. They are
-        computed when they are read, and cannot be written.""",
+        f"""txndb has [PostgreSQL 15's catalogs and views]({POSTGRESQL}/catalogs.html), with the same columns, or those
+        of PostgreSQL 18 with `txndb.compatibility = postgres18`. They are computed when they are read, and cannot be written.""",
         f"""## {INTERNAL}
 
         These tables describe the cluster, and superusers can read them. Other roles can read their own part of

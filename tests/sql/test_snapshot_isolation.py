@@ -313,6 +313,15 @@ def test_index_on_a_materialized_view_that_is_newer_than_the_snapshot_is_hidden(
     )
 
 
+def test_upsert_does_not_reach_a_newer_row_that_the_transaction_has_rewritten():
+    play(
+        ("a", BEGIN),
+        ("b", "UPDATE t SET v = 0 WHERE k = 1"),
+        ("a", "ALTER TABLE t ALTER v TYPE text"),
+        ("a", "INSERT INTO t VALUES (1) ON CONFLICT (k) DO UPDATE SET v = t.v || '!'", "40001"),
+    )
+
+
 @pytest.mark.parametrize("change", ["DELETE FROM t WHERE k = 20", "INSERT INTO t VALUES (21, 0)"])
 def test_migration_fails_instead_of_missing_a_write(change):
     play(

@@ -197,6 +197,9 @@ class TransactionSnapshot(Protocol):
     def view(self) -> TransactionSnapshotView:
         """Return a new view of the snapshot, with the transaction's own writes overlaid."""
 
+    def require_visible(self, start: bytes, end: bytes) -> None:
+        """Raise `ConcurrentUpdateError` if [start, end) overlaps a hidden span."""
+
     async def require_unchanged(self, keys: Sequence[bytes], lock: Lock = Lock.EXCLUSIVE) -> None:
         """Raise `ConcurrentUpdateError` if another transaction has written or deleted a key since the snapshot.
 

@@ -47,7 +47,6 @@ class PinnedSnapshot:
         return PinnedRead(self)
 
     def require_visible(self, start: bytes, end: bytes) -> None:
-        """Raise `ConcurrentUpdateError` if [start, end) overlaps a hidden span."""
         if any(low < end and start < high for low, high in self.hidden_spans):
             raise ConcurrentUpdateError("A table or index was built after the transaction took its snapshot.")
 

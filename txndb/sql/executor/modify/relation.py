@@ -190,6 +190,8 @@ class ResultRelation:
             if value is None:
                 continue
             row_key = key if index.primary else self.codec.row_key(index, value)
+            if txn.snapshot is not None:
+                txn.snapshot.require_visible(row_key, row_key + b"\0")
             if not conflict.updates:
                 if txn.snapshot is not None and await txn.snapshot.has_changes_in(row_key, row_key + b"\0"):
                     raise ConcurrentUpdateError
