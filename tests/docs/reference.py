@@ -323,7 +323,8 @@ def system_tables():
     return page(
         "System tables",
         f"""txndb has [PostgreSQL 15's catalogs and views]({POSTGRESQL}/catalogs.html), with the same columns, or those
-        of PostgreSQL 18 with `txndb.compatibility = postgres18`. They are computed when they are read, and cannot be written.""",
+        of PostgreSQL 18 with `txndb.compatibility = postgres18`. They are computed when they are read, and cannot
+        be written.""",
         f"""## {INTERNAL}
 
         These tables describe the cluster, and superusers can read them. Other roles can read their own part of

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import closing
 from typing import Any, ClassVar
 
 import msgspec
@@ -330,9 +331,11 @@ def test_dead_rpc_connection_is_replaced_while_another_call_still_uses_it() -> N
 
         async def firewall(reader, writer) -> None:
             clients.append(writer)
-            far_reader, far_writer = await asyncio.open_connection(host, int(port))
-            both = pipe(writer, reader, far_writer), pipe(writer, far_reader, writer)
-            await asyncio.gather(*both, return_exceptions=True)
+            with closing(writer):  # The end of the test may cancel this task at any point.
+                far_reader, far_writer = await asyncio.open_connection(host, int(port))
+                with closing(far_writer):
+                    both = pipe(writer, reader, far_writer), pipe(writer, far_reader, writer)
+                    await asyncio.gather(*both, return_exceptions=True)
 
         async with await asyncio.start_server(firewall, "127.0.0.1", 0) as server:
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
