@@ -458,7 +458,8 @@ def _sort(
     item_type = types[0] if depth(value) > 1 else element_of(types[0]) or TEXT
     if not compares(item_type):
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, f"could not identify a comparison function for type {item_type.base}"
+            SqlState.FEATURE_NOT_SUPPORTED,
+            f"could not identify a comparison function for type {item_type.base}",
         )
     known = [item for item in paced(value, PART_BYTES) if item is not None]
     items = paced_sort(known, sort_key(item_type) or identity)

@@ -24,7 +24,8 @@ _DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 
 def _tokens(text: str) -> list[Token]:
     """Tokenize like SQL, except that `1..5` is two integers around `..`."""
-    without_prefixes = re.sub(r"\.\.0(?=[xXoObB])", ".. ", text)  # In `1..0x1F`, SQL would read the number `.0`.
+    # In `1..0x1F`, SQL would read the number `.0`.
+    without_prefixes = re.sub(r"\.\.0(?=[xXoObB])", ".. ", text)
     dots = {t.start for t in tokenize(without_prefixes) if t.kind == "DOT" and text.startswith("..", t.start)}
     apart = re.sub(r"\.\.", lambda found: ", " if found.start() in dots else "..", text)
     return [Token("DOTS", "..", t.start, t.start + 2) if t.start in dots else t for t in tokenize(apart)]
