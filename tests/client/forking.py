@@ -8,6 +8,7 @@ import threading
 import pytest
 
 import txndb
+from txndb.server import duck_worker
 
 
 def in_child(work):
@@ -65,6 +66,9 @@ def expect_plan(text):
 
 
 def fork_around_duckdb():
+    duck_worker.WORKER_NICENESS = (
+        0  # On a busy machine, a thread of low priority may hardly run for a minute.
+    )
     is_importing = threading.Event()
 
     def on_audit(event, arguments):

@@ -37,7 +37,7 @@ def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_af
     program = Path(__file__).with_name("forking.py")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", program, "duckdb"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (result.returncode, result.stderr) == (0, "")
+    assert (result.returncode, result.stderr) == (0, ""), result.stderr
 
 
 @pytest.mark.parametrize(
