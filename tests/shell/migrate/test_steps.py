@@ -73,7 +73,7 @@ def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp
 
 def test_migrate_changes_nothing_without_confirmation_or_if_a_precondition_fails(databases):
     source, target = databases
-    sql(source, f"{TABLES}; CREATE TABLE shapes (at point)")
+    sql(source, f"{TABLES}; CREATE TABLE shapes (outline polygon)")
     output = migrate(source, target, exit_code=1)
     assert "the rows of public.shapes, which cannot be created" in output
     assert "add --yes" in output
