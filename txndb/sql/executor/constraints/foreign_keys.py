@@ -386,6 +386,18 @@ async def _read_unknown_parents(places: dict[bytes, bytes], x: ExecContext) -> d
     return parents
 
 
+async def _read_parents_of_snapshot(
+    places: dict[bytes, bytes], txn: Txn, snapshot: TransactionSnapshot
+) -> dict[bytes, bytes | None]:
+    """Like `_read_parents`, but fail if a parent was removed since the snapshot, even if it exists again (rule I1)."""
+    own_writes = txn.buffered(list(places.values()))
+    places = {key: place for key, place in places.items() if place not in own_writes}
+    parents = await _read_parents(places, txn)
+    # Whoever removes a referenced key also deletes its existence key.
+    await snapshot.require_unchanged(list(map(existence_key_of, places)), Lock.SHARED)
+    return parents
+
+
 async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
     """Read missing parents again under a lock. A transaction that catches the error has observed their absence, so
     that counts as a read (rule K8).
@@ -440,11 +452,7 @@ async def check_children(
     elif locks_keys:
         parents = dict(zip(places, await txn.get(list(places.values()), Lock.SHARED), strict=True))
     elif snapshot is not None:
-        own_writes = txn.buffered(list(places.values()))
-        places = {key: place for key, place in places.items() if place not in own_writes}
-        parents = await _read_parents(places, txn)
-        # Whoever removes a referenced key also deletes its existence key.
-        await snapshot.require_unchanged(list(map(existence_key_of, places)), Lock.SHARED)
+        parents = await _read_parents_of_snapshot(places, txn, snapshot)
     elif len(new) >= REMEMBERED_ROWS_MIN or x.work.locked_parents:
         parents = await _read_unknown_parents(places, x)
     else:
@@ -456,15 +464,26 @@ async def check_children(
         missing_keys.update(key for key, value in parents.items() if value is None)
         raise _first_violation(references, old, new, missing_keys, x.env)
     if parents and locks_keys and catalog is None:
-        # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
-        # existence key.
-        existence_keys = []
-        for reference, rows_by_key in zip(references, children, strict=True):
-            for key, row in rows_by_key.items():
-                table, index, _ = reference.place_of(key, reference.parent_row_for(row), x.catalog)
-                if not index.primary and (entry := parents[key]) is not None:
-                    existence_keys.append(existence_key_of(table.row_key(index, entry)))
-        await txn.get(existence_keys, Lock.SHARED)
+        await _lock_rows_of_entries(references, children, parents, x)
+
+
+async def _lock_rows_of_entries(
+    references: Sequence[Reference],
+    children: list[dict[bytes, Row]],
+    parents: dict[bytes, bytes | None],
+    x: ExecContext,
+) -> None:
+    """Lock the existence of the parent rows that an uncommitted foreign key has found through unique indexes.
+
+    FOR UPDATE must conflict with the check, and without the constraint it locks only the row and its existence key.
+    """
+    existence_keys = []
+    for reference, rows_by_key in zip(references, children, strict=True):
+        for key, row in rows_by_key.items():
+            table, index, _ = reference.place_of(key, reference.parent_row_for(row), x.catalog)
+            if not index.primary and (entry := parents[key]) is not None:
+                existence_keys.append(existence_key_of(table.row_key(index, entry)))
+    await txn_of(x).get(existence_keys, Lock.SHARED)
 
 
 def _first_violation(
