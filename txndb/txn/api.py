@@ -75,8 +75,8 @@ class LockWaits:
     grace_us = DEADLOCK_TIMEOUT_US
     """How long a request waits for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
     no_wound = False
-    """Whether to wait for other READ COMMITTED transactions instead of wounding them. Set it before the
-    first request.
+    """Whether to wait for other such transactions instead of wounding them, as at READ COMMITTED and under snapshot
+    isolation. Set it before the first request.
     """
     policy = WaitPolicy.BLOCK
     yield_policy = YieldPolicy.NEVER

@@ -1,7 +1,8 @@
 """GRANT and REVOKE of role membership.
 
-In a session that behaves as PostgreSQL 15, CREATEROLE allows any grant, and a statement concerns a membership whoever
-has granted it. Since PostgreSQL 16, each grantor has its own grant, and needs the option ADMIN for as long as it lasts.
+In a session that behaves as PostgreSQL 15, a role with CREATEROLE may grant any role, and GRANT and REVOKE ignore who
+has granted a membership. Since PostgreSQL 16, each grantor makes a grant of its own, and must keep the option ADMIN for
+as long as that grant exists.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The operator that locks the rows which a READ COMMITTED statement has chosen at its snapshot."""
+"""The operator that locks the rows which a statement has chosen at its snapshot."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from txndb.sql.executor.spill.spool import Spool
 
 
 class LockAndRecheck(Operator):
-    """Locks the input's rows at READ COMMITTED, and checks that they have not changed since the statement's snapshot.
+    """Locks the input's rows, and checks that they have not changed since the statement's snapshot.
 
-    At other isolation levels the scans take the locks themselves, and this operator just passes the rows on.
+    In a serializable transaction the scans take the locks themselves, and this operator just passes the rows on.
     """
 
     input: Operator
