@@ -373,3 +373,10 @@ def test_reference_table_is_restored_as_one(one, other, tmp_path):
     assert rows(other, "TABLE t") == [(1,), (2,)]
     other.execute("DELETE FROM t WHERE k = 1")
     assert rows(other, "TABLE t") == [(2,)]
+
+
+def test_notice_names_the_cluster_of_a_backup_only_on_another_cluster(one, other, tmp_path):
+    one.execute(f"BACKUP INTO '{tmp_path}'")
+    for connection in (one, other):
+        connection.execute(f"SHOW BACKUPS IN '{tmp_path}'")
+        assert ("were taken by cluster" in " ".join(connection.notices)) == (connection is other)

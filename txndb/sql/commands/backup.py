@@ -90,7 +90,8 @@ async def run(
         session.notice("WARNING", SqlState.UNDEFINED_FILE, f'backup "{name}" has no manifest', hint)
     if isinstance(found, int):
         return Result(node.verb, _JOB_COLUMNS, [(found,)])
-    if node.verb != "BACKUP" and "details" not in dict(node.options):
+    has_foreign_backups = any(backup.cluster != session.services.admin.cluster_name for backup in found)
+    if has_foreign_backups and "details" not in dict(node.options):
         for cluster, some in groupby(found, key=lambda backup: backup.cluster):
             session.notice(
                 "NOTICE",
