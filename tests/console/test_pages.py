@@ -248,3 +248,10 @@ def test_copies_page_draws_the_stages_of_a_running_query(monkeypatch):
     world.loop.call_soon(may_end.set)
     assert world.finish(running).rows == [(100,)]
     assert "Stage" not in world.text("copies")
+
+
+def test_overview_counts_only_the_nodes_with_connections_and_ranges_have_distinct_start_keys():
+    world = ConsoleWorld()
+    assert "SQL connections0On 0 of 3 nodes" in world.text("overview")
+    ranges = world.text("ranges")
+    assert "1 | / |" in ranges and "2 | start of the tables |" in ranges

@@ -101,7 +101,9 @@ def _contents(tables: Sequence[TableDesc], one: RangeDescriptor) -> list[object]
 
 
 def _start_key(catalog: Catalog, one: RangeDescriptor) -> Html:
-    return tag("code", "/" if one.start <= TABLES else (key_text(catalog, one.start) or "")[:_KEY_CHARS])
+    if one.start == TABLES:
+        return tag("small", "start of the tables")
+    return tag("code", (key_text(catalog, one.start) or "/")[:_KEY_CHARS])
 
 
 class DataPages:

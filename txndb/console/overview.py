@@ -187,12 +187,13 @@ class Overview:
         led_bytes = sum(one.led_bytes for one in reports.by_node.values())
         at_least = "≥ " if stopped or reports.older else ""
         connections = sum(one.connections for one in reports.by_node.values())
+        gateways = sum(report.connections > 0 for report in reports.by_node.values())
         versions = f"Cluster version {node.version.in_use}, clock bound {duration(node.clock.error_bound_us)}"
         return [
             _tile("Nodes up", f"{answering} of {len(members)}", others or versions),
             _tile("Ranges", f"{len(node.cache.descriptors()):,}", problems or "All fully replicated"),
             _tile("Data", at_least + size(led_bytes), "One replica, with old versions"),
-            _tile("SQL connections", f"{connections:,}", f"On {counted(len(reports.by_node), 'node')}"),
+            _tile("SQL connections", f"{connections:,}", f"On {gateways} of {counted(len(members), 'node')}"),
         ]
 
     def _nodes(
