@@ -89,6 +89,50 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is slow for one statement in twenty"
+      - alert: TxndbStatementLatencyHigh
+        expr: histogram_quantile(0.5, rate(txndb_statement_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} needs over 250 ms for the median statement; see the console's Statements page"
+      - alert: TxndbCommitLatencyHigh
+        expr: histogram_quantile(0.99, rate(txndb_commit_duration_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} needs over a second for one commit in a hundred; check disks, links and clocks"
+      - alert: TxndbManyConflicts
+        expr: >-
+          sum without (cause) (rate(txndb_transaction_aborts_total{cause=~"serialization_failure|deadlock|lock_timeout"}[5m]))
+          > 0.25 * rate(txndb_transaction_commits_total[5m]) + 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} loses one transaction in five to conflicts; see the console's Contention page"
+      - alert: TxndbCommitOutcomeUnknown
+        expr: increase(txndb_transaction_aborts_total{cause="outcome_unknown"}[15m]) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} could not tell a client whether its transaction has committed"
+      - alert: TxndbLongLockWaits
+        expr: histogram_quantile(0.9, rate(txndb_lock_wait_duration_seconds_bucket[5m])) > 5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has lock waits of over five seconds; see the console's Sessions page"
+      - alert: TxndbDiskSyncSlow
+        expr: histogram_quantile(0.99, rate(txndb_disk_sync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} needs over 100 ms for one disk sync in a hundred; check its data volume"
+      - alert: TxndbEventLoopLate
+        expr: histogram_quantile(0.99, rate(txndb_event_loop_delay_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} runs its timers late; check its CPU quota, its load and whether it swaps"
       - alert: TxndbJobFailed
         expr: increase(txndb_jobs_failed_total[15m]) > 0
         labels: { severity: warning }

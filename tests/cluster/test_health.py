@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.cluster.lease_world import dispose_worlds, leased
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
+from txndb.cluster.node import Node
 from txndb.sql.session.statement_stats import KINDS_MAX, Statements, for_log
 
 
@@ -116,3 +117,16 @@ def test_statement_statistics_evict_cheap_entries_and_keep_costly_ones():
     for number in range(3 * KINDS_MAX):
         statements.count(10, 100, f"TABLE t{number}", None, 1 if number else 1000, failed=False)
     assert (10, 100, "TABLE t0") in statements.by_key and len(statements.by_key) <= KINDS_MAX
+
+
+def test_slow_first_node_does_not_blame_the_option_join(monkeypatch):
+    reasons = []
+    bootstrap = Node._bootstrap
+
+    async def explain_and_bootstrap(node):
+        reasons.append(node.health.why_not_started())
+        await bootstrap(node)
+
+    monkeypatch.setattr(Node, "_bootstrap", explain_and_bootstrap)
+    LeaseWorld(started=1)
+    assert reasons[0].startswith("it is creating a new cluster")

@@ -12,7 +12,7 @@ from tests.support.sql.catalog_comparison import KNOWN
 from txndb.cluster.placement import values
 from txndb.cluster.policy import ClusterSettings, Zone
 from txndb.resources.limits import CEILINGS, NodeLimits
-from txndb.server.metrics import BY_SUBJECT
+from txndb.server.metrics import BY_SUBJECT, metric_type
 from txndb.shell.cli import main
 from txndb.sql.catalog.parameters import SETTINGS, STORAGE_PARAMETERS
 from txndb.sql.catalog.postgres_versions import POSTGRES_15
@@ -21,6 +21,7 @@ from txndb.sql.catalog.without_effect import declarations, is_setting_without_ef
 from txndb.sql.functions import registry
 from txndb.sql.functions.definition import Aggregate, Operator, SetFunction, WindowFunction
 from txndb.sql.functions.refused import REFUSED
+from txndb.sql.session.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.core import DEFINITIONS, format_type, type_extension
@@ -280,17 +281,33 @@ def commands():
     return page("Commands", "This is what `--help` prints for each command.") + f"\n{sections}\n"
 
 
+def abort_causes():
+    others = {
+        AbortCause.ERROR: "Any other",
+        AbortCause.ROLLBACK: "None: the client rolled back, or disconnected between statements",
+    }
+    sqlstates = {
+        cause: ", ".join(sqlstate for sqlstate, listed in CAUSES_BY_SQLSTATE.items() if listed is cause)
+        for cause in AbortCause
+    }
+    return [(code(cause), text) for cause, text in (sqlstates | others).items()]
+
+
 def metrics():
     return page(
         "Metrics",
-        """Each node serves these at `/metrics`, in Prometheus's text format. A name that ends in `_total` is a counter,
-        and the others are gauges. With `--processes`, each has the label `node`.
+        """Each node serves these at `/metrics`, in Prometheus's text format. With `--processes`, each has the
+        label `node`. The buckets of histograms reach from 100 µs to a minute.
         [Monitoring](../guides/monitoring.md) covers scraping and alerts.""",
         *(
             f"## {subject}\n\n"
-            + table(("Metric", "Meaning"), [(code(name), text) for name, text in descriptions.items()])
+            + table(
+                ("Metric", "Type", "Meaning"),
+                [(code(name), metric_type(name), text) for name, text in descriptions.items()],
+            )
             for subject, descriptions in BY_SUBJECT.items()
         ),
+        "## Causes of aborts\n\n" + table(("`cause`", "SQLSTATE or its class"), abort_causes()),
     )
 
 

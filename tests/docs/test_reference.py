@@ -22,4 +22,6 @@ def test_generated_page_matches_its_golden_file(name):
 def test_every_metric_is_described_and_every_description_has_a_metric():
     sources = (path for path in (ROOT / "txndb").rglob("*.py") if path.name != "metrics.py")
     text = "".join(path.read_text("utf-8") for path in sources)
-    assert set(re.findall(r'"((?:txndb_\w+|process_\w+_(?:bytes|total)))": ', text)) == set(DESCRIPTIONS)
+    names = re.findall(r'"((?:txndb_\w+|process_\w+_(?:bytes|total)))": ', text)
+    names += re.findall(r'(?:labeled|samples)\("(txndb_\w+)"', text)
+    assert set(names) == set(DESCRIPTIONS)

@@ -7,8 +7,12 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
+from tests.security.conftest import ROLES, Secured
 from tests.support.server.security import TOKEN
+from tests.support.waiting import wait_until
 from txndb.client import connect
+from txndb.tools.keyring import Keyring
+from txndb.tools.localcluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -75,3 +79,25 @@ def test_web_console_escapes_html_in_user_supplied_names_and_hides_passwords(sec
     assert not any("<blink>" in page or "sesame" in page for page in pages)
     assert "\x1b" not in secured.log()
     assert "blink" not in get(secured, "/metrics", cert="monitoring")[1]
+
+
+def test_console_shows_only_the_nodes_own_health_without_a_quorum(tmp_path):
+    with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path / "certs")) as cluster:
+        server = Secured(cluster.nodes[0])
+        server.run(f"{ROLES}; CREATE TABLE salaries (v int)")
+        watcher = basic("watcher:sesame")
+        assert get(server, "/tables", watcher)[0] == 200
+        for node in cluster.nodes[1:]:
+            node.kill()
+        wait_until(lambda: get(server, "/tables", watcher)[0] == 503)
+        for path in ("/", "/tables", "/logs"):
+            page = get(server, path, watcher)[1]
+            assert "gets no answer from node 2, node 3" in page and "Free disk" in page
+            assert "salaries" not in page
+        assert get(server, "/console.css", cert="client.root")[0] == 200
+        assert get(server, "/status", watcher)[0] == 503
+        refused = ("", basic("watcher:wrong"), basic("nobody:sesame"), basic("ann:sesame"))
+        assert [get(server, "/", authorization)[0] for authorization in refused] == [401, 401, 401, 403]
+        cluster.restart(cluster.nodes[1])
+        wait_until(lambda: "salaries" in get(server, "/tables", watcher)[1])
+        cluster.kill()

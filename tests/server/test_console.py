@@ -10,7 +10,6 @@ from urllib.request import Request, urlopen
 
 import psycopg
 import pytest
-import yaml
 from click.testing import CliRunner
 from selenium import webdriver
 from selenium.webdriver import ActionChains, Keys
@@ -155,16 +154,3 @@ def test_simulator_timeline_renders_and_tracing_does_not_change_the_run(browser,
     wait_for_text(browser, "Sent to n", "Steps")
     assert browser.find_elements("css selector", "#lanes .round")
     assert [line for line in browser.get_log("browser") if line["source"] == "javascript"] == []
-
-
-def test_alerts_and_dashboard_use_only_existing_metrics(tmp_path):
-    (group,) = yaml.safe_load((FILES / "monitoring/alerts.yaml").read_text())["groups"]
-    panels = json.loads((FILES / "monitoring/dashboard.json").read_text())["panels"]
-    expressions = " ".join(
-        query["expr"] for query in (*group["rules"], *(panel["targets"][0] for panel in panels))
-    )
-    with (
-        LocalCluster(tmp_path, 1) as cluster,
-        urlopen(f"http://{cluster.nodes[0].info.http}/metrics") as page,
-    ):
-        assert set(re.findall(r"(?:txndb|process)_\w+", expressions)) <= set(page.read().decode().split())

@@ -8,7 +8,7 @@ import txndb
 from txndb.host import platform
 from txndb.resources.limits import NodeLimits
 from txndb.server.config import ConfigError
-from txndb.server.resources import MB, plan_memory
+from txndb.server.resources import MB, plan_memory, shared_memory_warning
 
 
 def test_memory_and_cache_options_are_divided_among_worker_processes() -> None:
@@ -45,3 +45,14 @@ def test_memory_table_shows_the_budget_of_an_embedded_database_and_usage_per_ses
         assert any(conn.execute(mine).fetchall() == [] for _ in range(20))
         with pytest.raises(txndb.InterfaceError, match="already open"):
             txndb.connect(tmp_path / "data", memory="1GB")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "limit", "advice"), [(2, None, ""), (3, None, "1000MB"), (3, 2000 * MB, "")]
+)
+def test_node_warns_if_the_default_budgets_of_a_machines_nodes_exceed_its_memory(
+    monkeypatch, nodes, limit, advice
+):
+    monkeypatch.setattr(platform, "machine_memory_bytes", lambda: 6000 * MB)
+    monkeypatch.setattr(platform, "memory_limit_bytes", lambda: limit)
+    assert shared_memory_warning(nodes).rpartition("--memory ")[2] == advice

@@ -72,6 +72,8 @@ class Health:
         self._silent_since_us = clock_keeper.watch.silent_since_us
         self._connected_us: dict[NodeId, int] = {}
         self.started = False
+        self.is_founder = False
+        """Whether this process creates the cluster, instead of joining it."""
         self._start_step = StartStep.CHECKING_HOST
         self.troubles: dict[str, str] = {}
         self._logged: dict[str, str | None] = {}
@@ -105,7 +107,7 @@ class Health:
         """Return what `Node.start` is waiting for, with the operator's next step."""
         node = self._node
         if not node.node or node.identity.joining:
-            return readiness.JOINING
+            return readiness.FOUNDING if self.is_founder else readiness.JOINING
         step = self._start_step
         away = self._away()
         if own_problem := self._own_problem():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.clock import TimeSource
+from txndb.primitives.histogram import Histogram
 
 WINDOW_US: Final = 500_000
 LATE_US: Final = 250_000
@@ -45,12 +46,14 @@ class LoopWatch:
         self.is_slow = False
         self.lag_us = 0
         """The timer's mean delay in the last window."""
+        self.delays = Histogram()
         self._running_since_us = 0
 
     def on_tick(self) -> None:
         now_us = self._time.monotonic_us()
         elapsed_us = self._period_us if self._ticked_us is None else now_us - self._ticked_us
         self._ticked_us = now_us
+        self.delays.observe(max(0, elapsed_us - self._period_us))
         self._window_us += elapsed_us
         self._window_ticks += 1
         if self._window_us >= WINDOW_US:

@@ -87,6 +87,7 @@ from txndb.errors import (
 )
 from txndb.memory.budget import MemoryBudget, MemoryKind
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.metric_labels import labeled
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
@@ -264,6 +265,7 @@ class Node:
         self.address = advertise
         is_new_store = self._store is None
         if is_new_store and not join:
+            self.health.is_founder = True
             await self._bootstrap()
         elif is_new_store:
             await self._acquire_identity(join)
@@ -859,6 +861,8 @@ class Node:
         """Return the metrics that the page /metrics shows."""
         store = self.store
         leaders = list(store.leaders())
+        states = [slot.replica.state for slot in store.slots.values()]
+        leaseholders = [replica.leaseholder for replica in leaders if replica.leaseholder is not None]
         return {
             "txndb_ranges": float(len(store.slots)),
             "txndb_leases": float(len(leaders)),
@@ -871,6 +875,13 @@ class Node:
             "txndb_write_stall_seconds_total": store.capacity.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.follower_reads.served_count,
+            "txndb_replica_bytes": sum(state.size_bytes for state in states if state is not None),
+            labeled("txndb_store_bytes", part="engine"): store.capacity.stored_bytes,
+            labeled("txndb_store_bytes", part="raft_log"): store.log.disk_bytes(),
+            "txndb_lock_waiters": sum(len(leaseholder.locks.queue) for leaseholder in leaseholders),
+            **self.contention.wait_durations.samples("txndb_lock_wait_duration_seconds"),
+            **store.flush_loop.flush_durations.samples("txndb_disk_sync_duration_seconds"),
+            **self.loop_watch.delays.samples("txndb_event_loop_delay_seconds"),
             **self.clock_keeper.metrics(),
             **self.routes.metrics(),
             **self.health.metrics(),

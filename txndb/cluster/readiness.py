@@ -16,6 +16,7 @@ from txndb.primitives.ids import NodeId
 OPENING: Final = (
     "it is opening its data directory and replaying its log. Wait, because a restart begins that again"
 )
+FOUNDING: Final = "it is creating a new cluster. If this lasts, check its disk and the load on its machine"
 JOINING: Final = (
     "it has not joined a cluster yet. Check that the nodes in --join are running and can be reached, and that "
     "one node of a new cluster has --init; the log has the reason for each address"

@@ -49,7 +49,7 @@ from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
 from txndb.sql.session.block import reading
 from txndb.sql.session.cluster import Purged, RangePlace, RangeShape
-from txndb.sql.session.logins import Login, find_login
+from txndb.sql.session.logins import Login, find_login, login_in
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -195,6 +195,11 @@ class SqlNode:
     async def find_login(self, user: str) -> Login | None:
         """Return the login attributes of a role, or None if it does not exist."""
         return await find_login(self.services, user)
+
+    async def find_last_known_login(self, user: str) -> Login | None:
+        """Like `find_login`, but in the last catalog that this node has used. It needs no quorum, and may be stale."""
+        catalog = self.leases.last_catalog()
+        return None if catalog is None else login_in(catalog, user, self.services.wall_us())
 
     @property
     def cluster_name(self) -> str:

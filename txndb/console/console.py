@@ -16,8 +16,9 @@ from txndb.console.contention import ContentionPage
 from txndb.console.data import DataPages
 from txndb.console.history import Metrics
 from txndb.console.jobs import JobsPage
-from txndb.console.markup import Html, document, state, tag
+from txndb.console.markup import Html, document, state, tag, trouble_list
 from txndb.console.overview import Overview
+from txndb.console.own_health import own_health
 from txndb.console.query import Query
 from txndb.console.replication import ReplicationPage
 from txndb.console.statements import StatementPages
@@ -48,6 +49,7 @@ class Console:
 
     def __init__(self, node: Node, log: Iterable[str], metrics: Metrics) -> None:
         self._node = node
+        self._metrics = metrics
         reader = CatalogReader(node)
         data = DataPages(node, reader)
         statements = StatementPages(node, reader)
@@ -69,15 +71,20 @@ class Console:
 
     async def page(self, name: str, options: Mapping[str, str]) -> str:
         """Render one of `PAGES`, with the options from its URL."""
-        node = self._node
         content = await self._pages[name](Query(options))
+        return self._frame(name, name.title(), (trouble_list(self._node.health.troubles.values()), content))
+
+    def own_health_page(self, name: str) -> str:
+        """Render this node's own health in place of one of `PAGES`."""
+        return self._frame(name, "Health", own_health(self._node, self._metrics()))
+
+    def _frame(self, name: str, heading: str, content: object) -> str:
+        node = self._node
         why = node.health.why_not_serving()
         serving = state(f"not serving: {why}", "bad") if why else ""
-        troubles = [tag("li", text[:1].upper() + text[1:]) for text in node.health.troubles.values()]
         main = tag(
             "main",
-            tag("h1", f"{name.title()} ", tag("small", f"as seen from node {node.node} "), serving),
-            tag("ul", troubles, class_="trouble") if troubles else "",
+            tag("h1", f"{heading} ", tag("small", f"as seen from node {node.node} "), serving),
             content,
         )
         head = tag("link", rel="stylesheet", href="/console.css"), tag("script", src="/console.js", defer="")

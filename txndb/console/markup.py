@@ -36,6 +36,12 @@ def state(text: str, kind: str) -> Html:
     return tag("span", text, class_=f"state {kind}")
 
 
+def trouble_list(troubles: Iterable[str]) -> Html:
+    """Build the list of problems at the top of a page, or nothing if there are none."""
+    items = [tag("li", text[:1].upper() + text[1:]) for text in troubles]
+    return tag("ul", items, class_="trouble") if items else Html("")
+
+
 def share_bar(share: float, kind: str = "") -> Html:
     """Draw a horizontal bar whose length is the fraction `share` (0 to 1) of the table cell's width."""
     bar = tag("rect", width=f"{min(share, 1):.1%}", height="100%", rx=2)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.clock import TimeSource
+from txndb.primitives.histogram import Histogram
 from txndb.ranges.lockitems import ItemSet
 
 CONFLICTS_MAX: Final = 1000
@@ -86,6 +87,8 @@ class ContentionLog:
         self._time = time
         self._counts: dict[Conflict, ConflictCounts] = {}
         """The conflict that occurred longest ago comes first."""
+        self.wait_durations = Histogram()
+        """The durations of all waits that have ended since the node started."""
 
     def begin_wait(self, conflict: Conflict) -> int:
         """Count a wait, and return its start for `end_wait`."""
@@ -94,6 +97,7 @@ class ContentionLog:
 
     def end_wait(self, conflict: Conflict, start_us: int) -> None:
         wait_us = self._time.monotonic_us() - start_us
+        self.wait_durations.observe(wait_us)
         counts = self._renew(conflict)
         counts.wait_us += wait_us
         counts.longest_wait_us = max(counts.longest_wait_us, wait_us)

@@ -27,6 +27,7 @@ ALIASES: Final = {
     **_moved("txndb", "txndb.releases", "versions"),
     **_moved("txndb", "txndb.resources", "limits scheduler"),
     **_moved("txndb", "txndb.text", "connection_strings lexical saslprep"),
+    **_moved("txndb.cluster", "txndb.primitives", "metric_labels"),
     **_moved("txndb.sql.binder", "txndb.sql.binder.definitions", "constants resolver restorer tree_format"),
     **_moved(
         "txndb.sql.binder",

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 import uvicorn
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.core import Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -27,17 +27,17 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from txndb.cluster.metric_labels import split_labels
 from txndb.console.console import PAGES, Console, path_of
 from txndb.console.markup import asset
 from txndb.host.platform import resident_bytes
 from txndb.primitives.ids import NodeId
+from txndb.primitives.metric_labels import split_labels
 from txndb.resources.limits import HTTP_CONNECTIONS_MAX
 from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
-from txndb.server.metrics import DESCRIPTIONS, PER_OBJECT
+from txndb.server.metrics import DESCRIPTIONS, PER_OBJECT, metric_of_sample, metric_type
 from txndb.tls.tunnel import HANDSHAKE, Tunnel
 
 if TYPE_CHECKING:
@@ -69,6 +69,8 @@ class HttpSource:
         self.serving = serving
         self.status = status
         self.metrics = metrics
+        self.has_quorum: Callable[[], bool] = lambda: True
+        """Returns whether the range of the catalog has a quorum, as far as the node knows."""
         self.warnings: Callable[[], list[str]] = list
         self.why_not_restored: Callable[[], str] = lambda: ""
         """Returns why a rolling restart must wait for this node although it serves, or "" if it need not."""
@@ -81,31 +83,28 @@ class HttpSource:
 class _Collector:
     """A Prometheus collector for metric values that are given by node id.
 
-    Each value gets a `node` label, unless the only id is 0, which stands for a single-process server. A name that ends
-    in _total is exported as a counter, and any other as a gauge.
+    Each value gets a `node` label, unless the only id is 0, which stands for a single-process server.
     """
 
     def __init__(self, by_node: Mapping[NodeId, dict[str, float]]) -> None:
         self._by_node = by_node
 
-    def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
-        families = {
-            name: _family(name, []) for name in PER_OBJECT
-        }  # They are described even without a sample.
+    def collect(self) -> Iterator[Metric]:
+        families = {name: _family(name) for name in PER_OBJECT}  # They are described even without a sample.
         for node, values in self._by_node.items():
             for key, value in values.items():
-                name, labels = split_labels(key)
+                sample, labels = split_labels(key)
                 if node:
                     labels["node"] = str(node)
-                if name not in families or not families[name].samples:
-                    families[name] = _family(name, list(labels))
-                families[name].add_metric(list(labels.values()), value)
+                name = metric_of_sample(sample)
+                if name not in families:
+                    families[name] = _family(name)
+                families[name].add_sample(sample, labels, value)
         return map(families.__getitem__, sorted(families))
 
 
-def _family(name: str, labels: list[str]) -> GaugeMetricFamily | CounterMetricFamily:
-    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-    return kind(name, DESCRIPTIONS.get(name, ""), labels=labels)
+def _family(name: str) -> Metric:
+    return Metric(name.removesuffix("_total"), DESCRIPTIONS.get(name, ""), metric_type(name))
 
 
 def process_metrics() -> dict[str, float]:
@@ -124,11 +123,24 @@ def _console_routes(console: Console, local: bool) -> list[Route]:
             return PlainTextResponse("the console accepts only the host names localhost and 127.0.0.1\n", 403)
         return HTMLResponse(await console.page(name, request.query_params), headers=_HEADERS)
 
+    return _page_routes(page)
+
+
+def _page_routes(page: Callable[[str, Request], Awaitable[Response]]) -> list[Route]:
     files = {"console.css": "text/css", "console.js": "text/javascript"}
     return [
         *(Route(path_of(name), partial(page, name)) for name in PAGES),
         *(Route(f"/{name}", Response(asset(name), media_type=kind)) for name, kind in files.items()),
     ]
+
+
+def _own_health_app(console: Console) -> Starlette:
+    """Build the application that shows the node's own health at the address of each of the console's pages."""
+
+    async def page(name: str, _: Request) -> Response:
+        return HTMLResponse(console.own_health_page(name), 503, _HEADERS)
+
+    return Starlette(routes=_page_routes(page))
 
 
 def make_app(source: HttpSource, local: bool = True) -> Starlette:
@@ -240,7 +252,10 @@ class HttpServer:
         pages: ASGIApp = make_app(source, is_loopback(self._host) and certificates is None)
         if certificates is not None:
             assert authenticator is not None
-            pages = WebLogin(pages, authenticator, lambda: certificates().token)
+            own_health = None if source.console is None else _own_health_app(source.console)
+            pages = WebLogin(
+                pages, authenticator, lambda: certificates().token, own_health, source.has_quorum
+            )
         self._pages = pages
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:

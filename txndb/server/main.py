@@ -52,7 +52,7 @@ from txndb.server.environment import (
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
-from txndb.server.resources import default_memory_bytes, plan_memory
+from txndb.server.resources import default_memory_bytes, plan_memory, shared_memory_warning
 from txndb.server.timesource import make_time_source
 
 if TYPE_CHECKING:
@@ -217,6 +217,7 @@ class NodeProcess:
         if self._parent is not None:
             self._parent.on_listening(self._advertised(rpc))
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
+        self._warn_of_shared_memory(node)
         authenticator = access.authenticator(node)
         sql = await self._start_sql(node, listeners["sql"], access, authenticator)
         node.advertise_sql(advertised_sql(config, sql))
@@ -231,6 +232,12 @@ class NodeProcess:
         if config.ready_file is not None:
             write_atomically(config.ready_file, msgspec.json.encode(self.ready) + b"\n", 0o644)
         return self.ready
+
+    def _warn_of_shared_memory(self, node: Node) -> None:
+        if self.config.memory_bytes is None and self._parent is None:
+            node_count = sum(member.host_id == node.options.host_id for member in node.all_members())
+            if warning := shared_memory_warning(node_count):
+                stderr_event(warning)
 
     async def retired(self) -> None:
         """Wait until the node is decommissioned, plus a grace period in which clients that poll this node can see the
@@ -342,6 +349,7 @@ class NodeProcess:
 
         console = Console(node, LAST_LINES, all_metrics)
         source = HttpSource(lambda: self.serving, node.status, metrics, node.health.why_not_serving, console)
+        source.has_quorum = lambda: node.health.quorum_error() is None
         source.warnings = node.health.warnings
         source.why_not_restored = node.health.why_not_restored
         if self._parent is not None and self._pg is not None:

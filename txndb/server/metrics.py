@@ -1,4 +1,4 @@
-"""The descriptions of a node's metrics, for Prometheus and for the manual. A name that ends in _total is a counter."""
+"""The descriptions of a node's metrics, for Prometheus and for the manual."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ BY_SUBJECT: Final = {
     },
     "SQL": {
         "txndb_sql_connections": "Open SQL sessions.",
-        "txndb_transactions_open": "Open transactions of which this node is the gateway.",
         "txndb_statements_total": "Statements executed.",
+        "txndb_statement_duration_seconds": "The latency of statements, until their first rows or COPY data.",
         "txndb_statement_seconds_total": "Time spent in statements.",
         "txndb_commit_wait_seconds_total": "The part of that time spent waiting for the clock after replication.",
         "txndb_statements_failed_total": "Statements that ended with an error.",
@@ -31,8 +31,17 @@ BY_SUBJECT: Final = {
         "txndb_statements_batched_total": "Statements that ran in a batch.",
         "txndb_jobs_running": "Backups, restores and concurrent index builds that this node runs.",
         "txndb_jobs_failed_total": "Jobs that have failed on this node.",
-        "txndb_backup_age_seconds": "Time since the cluster's last successful backup began, or +Inf without one.",
+        "txndb_backup_age_seconds": "Time since the last successful backup began, or +Inf. It is read every 30 s.",
         "txndb_nearby_reads_total": "Follower reads that the nearest replica answered.",
+    },
+    "Transactions": {
+        "txndb_transactions_open": "Open transactions of which this node is the gateway.",
+        "txndb_transaction_commits_total": "Transactions that committed, including those that only read.",
+        "txndb_transaction_aborts_total": "Transactions that did not commit, by cause. Each attempt counts.",
+        "txndb_transaction_retries_total": "Serialization failures that the node hid by running a statement again.",
+        "txndb_commit_duration_seconds": "The latency of commits that wrote, with replication and commit wait.",
+        "txndb_lock_waiters": "Requests that are waiting for row locks at this node's leaseholders.",
+        "txndb_lock_wait_duration_seconds": "The waits for row locks that have ended at this node's leaseholders.",
     },
     "Admission control": {
         "txndb_admission_waiting": "Statements and requests that are waiting for the processor.",
@@ -40,6 +49,7 @@ BY_SUBJECT: Final = {
         "txndb_admission_wait_seconds_total": "Time spent waiting for the processor.",
         "txndb_admission_refused_total": "Statements rejected with 53000.",
         "txndb_event_loop_lag_seconds": "How late the node's timers fired in the last half second, on average.",
+        "txndb_event_loop_delay_seconds": "How late the node's periodic timer fired each time.",
     },
     "Memory": {
         "txndb_memory_working_bytes": "The part of --memory that is for statements and transactions.",
@@ -77,6 +87,9 @@ BY_SUBJECT: Final = {
         "txndb_subscription_missing_rows_total": "Updates and deletions that a subscription skipped for lack of a row.",
     },
     "Disk and network": {
+        "txndb_store_bytes": "The size on disk of each part: RocksDB's table files (engine), and raft_log.",
+        "txndb_replica_bytes": "The size of this node's replicas before compression, with old row versions.",
+        "txndb_disk_sync_duration_seconds": "The time to write and sync one flush of the Raft log.",
         "txndb_disk_free_bytes": "Free disk space, less the space reserved for RocksDB's compactions.",
         "txndb_disk_has_room": "0 while the node accepts no new data for lack of disk space.",
         "txndb_disk_wait_seconds": "The age of the oldest unfinished write or sync. At 1.5 the disk has stalled.",
@@ -100,3 +113,16 @@ BY_SUBJECT: Final = {
 DESCRIPTIONS: Final = {name: text for metrics in BY_SUBJECT.values() for name, text in metrics.items()}
 PER_OBJECT: Final = tuple(BY_SUBJECT["Logical replication"])
 """The metrics that have a sample for each slot or subscription."""
+
+
+def metric_type(name: str) -> str:
+    """Return the Prometheus type of a metric, which the end of its name shows."""
+    if name.endswith(("_duration_seconds", "_delay_seconds")):
+        return "histogram"
+    return "counter" if name.endswith("_total") else "gauge"
+
+
+def metric_of_sample(sample: str) -> str:
+    """Return the metric that a sample belongs to. Only the samples of a histogram have names of their own."""
+    stem = sample.rpartition("_")[0]
+    return stem if metric_type(stem) == "histogram" else sample

@@ -27,6 +27,17 @@ def default_memory_bytes(processes: int = 1) -> int:
     return (limit * 3 // 4 if limit is not None and limit < machine else machine // 2) // processes
 
 
+def shared_memory_warning(node_count: int) -> str:
+    """Return a warning if this many nodes with the default budget would exceed the machine's memory, or else ""."""
+    budget = default_memory_bytes()
+    if node_count * budget <= platform.machine_memory_bytes():
+        return ""
+    return (
+        f"warning: {node_count} nodes share this machine, which cannot give each the default budget of "
+        f"{budget // MB}MB. Start each with --memory {budget // node_count // MB}MB"
+    )
+
+
 def default_cache_bytes(processes: int = 1) -> int:
     """Return the size of RocksDB's block cache without `--memory`: an eighth of what one node can expect to use.
 

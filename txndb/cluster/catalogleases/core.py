@@ -75,6 +75,10 @@ class NodeLeases:
     def current_catalog(self) -> Catalog | None:
         return None if self._table.current is None else self._table.current.catalog
 
+    def last_catalog(self) -> Catalog | None:
+        """Return the newest catalog that this node has loaded, even if its lease has ended."""
+        return self._installer.newest_catalog()
+
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
         """Return a transaction's share of the node's lease, first acquiring a lease if there is no usable one."""
         while True:

@@ -44,6 +44,9 @@ class Installer:
         self._newest_leased = FirstLease(version=0, number=0)
         """The newest version that an acquisition found. Only `validate` needs it."""
 
+    def newest_catalog(self) -> Catalog | None:
+        return None if self._newest is None else self._newest.catalog
+
     async def install(self, row: LeaseRow, version: int, at: Timestamp) -> None:
         """Install a lease whose acquisition committed at `at`, unless it was revoked meanwhile (D5)."""
         if version > self._newest_leased.version:

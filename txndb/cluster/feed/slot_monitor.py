@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from txndb.cluster.identity import RECOVERED_KEY
-from txndb.cluster.metric_labels import with_labels
 from txndb.cluster.role import NodeRole
+from txndb.primitives.metric_labels import with_labels
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.catalog.slots import Slot, delete_slot, put_slot, read_slot, read_slots
 from txndb.sql.catalog.virtual import ClusterSessions

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.cluster.metric_labels import with_labels
 from txndb.cluster.role import NodeRole
+from txndb.primitives.metric_labels import with_labels
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version

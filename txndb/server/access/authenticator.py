@@ -17,6 +17,8 @@ from txndb.server.logs import RateLimitedLog, quoted
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.session.logins import Login
 
+RoleLookup = Callable[[str], Awaitable[Login | None]]
+
 
 class WrongPassword(SqlError):
     """Password authentication failed. `reason` is logged but never sent to the client."""
@@ -35,20 +37,22 @@ class Authenticator:
 
     `secret` derives the fake SCRAM salt that is shown for a role without a password. It must be the same on all nodes
     and unknown to unauthenticated clients, or the salt would reveal which roles exist. With `logs_successes`,
-    successful logins are logged as well as refused ones.
+    successful logins are logged as well as refused ones. `find_last_known` looks up a role without a quorum.
     """
 
     def __init__(
         self,
         rules: Callable[[], list[Rule]],
-        find: Callable[[str], Awaitable[Login | None]] = _find_no_role,
+        find: RoleLookup = _find_no_role,
         event: Callable[[str], None] = lambda _: None,
         secret: bytes = b"",
         *,
         logs_successes: bool = False,
+        find_last_known: RoleLookup = _find_no_role,
     ) -> None:
         self._rules = rules
         self.find = find
+        self.find_last_known = find_last_known
         self.event = event
         self._secret = secret
         self._logs_successes = logs_successes
@@ -56,13 +60,16 @@ class Authenticator:
         self._log_limiter = RateLimitedLog()
         self.refusals = 0
 
-    async def method_for(self, client: Client, *, may_trust: bool = True) -> str:
+    async def method_for(
+        self, client: Client, *, may_trust: bool = True, find: RoleLookup | None = None
+    ) -> str:
         """Return how pg_hba.conf says to authenticate a client, or raise 28000 if the client is refused.
 
         `trust` and `cert` mean that no further proof is needed, and `password` that the client must still prove its
-        password. With `may_trust=False`, a `trust` rule is treated as `cert-or-scram`.
+        password. With `may_trust=False`, a `trust` rule is treated as `cert-or-scram`. `find` replaces the usual
+        lookup of the role's memberships.
         """
-        rule = await self._rule_for(client)
+        rule = await self._rule_for(client, find or self.find)
         method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
         named = client.certified == client.user
         if (rule.clientcert or method == "cert") and client.certified is None:
@@ -78,9 +85,9 @@ class Authenticator:
             return "cert"
         return "trust" if method == "trust" else "password"
 
-    async def _rule_for(self, client: Client) -> Rule:
+    async def _rule_for(self, client: Client, find: RoleLookup) -> Rule:
         rules = self._rules()
-        login = await self.find(client.user) if any(rule.needs_memberships for rule in rules) else None
+        login = await find(client.user) if any(rule.needs_memberships for rule in rules) else None
         member_of = login.member_of if login else frozenset()
         rule = next((rule for rule in rules if rule.matches(client, member_of)), None)
         if rule is not None and rule.method != "reject":

@@ -40,7 +40,12 @@ class Access:
 
     def authenticator(self, node: Node) -> Authenticator:
         return Authenticator(
-            self._rules, node.sql.find_login, self._event, node.cluster_id, logs_successes=self._guarded
+            self._rules,
+            node.sql.find_login,
+            self._event,
+            node.cluster_id,
+            logs_successes=self._guarded,
+            find_last_known=node.sql.find_last_known_login,
         )
 
     def metrics(self, authenticator: Authenticator) -> dict[str, float]:

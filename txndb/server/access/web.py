@@ -4,6 +4,9 @@ Only the health checks, /healthz and /readyz, need neither a login nor TLS. /met
 monitoring token or certificate. Those are checked without a role lookup in the catalog, so they work while the cluster
 has no quorum. `trust` rules of pg_hba.conf do not apply here, because a proxy on the node's machine would make every
 client look local.
+
+If the current roles cannot be read, a login to the console is checked against those that the node last knew. Since they
+may be outdated, such a login gets only the node's own health.
 """
 
 from __future__ import annotations
@@ -18,11 +21,12 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import TxndbError, UnavailableError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.server.access.authenticator import Authenticator
+from txndb.server.access.authenticator import Authenticator, RoleLookup
 from txndb.server.access.rules import Client
 from txndb.server.logs import RateLimitedLog
+from txndb.sql.session.logins import Login
 from txndb.tls.tunnel import Tunnel
 
 MONITORING: Final = "monitoring"
@@ -32,6 +36,9 @@ ITERATIONS_MAX: Final = 100_000
 verifier, so the work must be bounded.
 """
 _MONITORING_PATHS: Final = ("/metrics", "/status")
+_NO_QUORUM: Final = (
+    "The cluster has no quorum, so this node may not know recent changes of roles. See /healthz."
+)
 
 
 def _unauthorized(why: str) -> Response:
@@ -44,17 +51,28 @@ class WebLogin:
     It finds the connection's TLS session (a `Tunnel`) in `scope["state"]["tunnel"]`, and refuses requests without one.
     """
 
-    def __init__(self, pages: ASGIApp, authenticator: Authenticator, token: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        pages: ASGIApp,
+        authenticator: Authenticator,
+        token: Callable[[], str],
+        own_health: ASGIApp | None = None,
+        has_quorum: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._own_health = own_health
+        self._has_quorum = has_quorum
         self._pages = pages
         self._authenticator = authenticator
         self._token = token
         self._log_limiter = RateLimitedLog()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        refusal = None if scope["path"] in ("/healthz", "/readyz") else await self._refusal(Request(scope))
-        await (refusal or self._pages)(scope, receive, send)
+        is_public = scope["path"] in ("/healthz", "/readyz")
+        answer = self._pages if is_public else await self._authenticate(Request(scope))
+        await answer(scope, receive, send)
 
-    async def _refusal(self, request: Request) -> Response | None:
+    async def _authenticate(self, request: Request) -> ASGIApp:
+        """Return the pages that a request may see, or the response that refuses it."""
         tunnel: Tunnel | None = request["state"].get("tunnel")
         if tunnel is None or request.client is None:
             return PlainTextResponse("this node is secured: use https://\n", 403)
@@ -66,7 +84,7 @@ class WebLogin:
         if request["path"] in _MONITORING_PATHS and (
             certified == MONITORING or (scheme == "bearer" and self._is_token(secret))
         ):
-            return None
+            return self._pages
         if scheme == "basic":
             try:
                 user, _, password = b64decode(secret).decode().partition(":")
@@ -76,36 +94,50 @@ class WebLogin:
         if not user and scheme != "bearer":
             return _unauthorized("log in with a role's password or certificate")
         try:
-            await self._log_in(client, password)
+            return await self._log_in(client, password, request["path"])
         except TxndbError as error:
             self._authenticator.log_refusal("http", client, error)
             if error.code.startswith("28"):
-                return _unauthorized(error.message)
+                return _unauthorized(
+                    error.message if self._has_quorum() else f"{error.message}\n{_NO_QUORUM}"
+                )
             return PlainTextResponse(
                 f"{error.message}\n", 403 if error.code == SqlState.INSUFFICIENT_PRIVILEGE else 503
             )
-        return None
 
     def _is_token(self, given: str) -> bool:
         token = self._token()
         return bool(token) and hmac.compare_digest(given.encode(), token.encode())
 
-    async def _log_in(self, client: Client, password: str) -> None:
+    async def _log_in(self, client: Client, password: str, path: str) -> ASGIApp:
         authenticator = self._authenticator
         if not client.user:
             raise sql_error(
                 SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
                 "the monitoring token is invalid or does not grant access to this page",
             )
+        pages = self._pages
         try:
-            async with asyncio.timeout(LOOKUP_S):
-                method = await authenticator.method_for(client, may_trust=False)
-                login = await authenticator.find(client.user)
-        except TimeoutError:
-            raise sql_error(
-                SqlState.CANNOT_CONNECT_NOW,
-                "role lookup timed out; /status is still available with the monitoring token or certificate",
-            ) from None
+            async with asyncio.timeout(LOOKUP_S if self._has_quorum() else 0):
+                method, login = await self._look_up(client, authenticator.find)
+        except (TimeoutError, UnavailableError):
+            if self._own_health is None or path in _MONITORING_PATHS:
+                raise sql_error(
+                    SqlState.CANNOT_CONNECT_NOW,
+                    "role lookup timed out; /status is still available with the monitoring token or certificate",
+                ) from None
+            pages = self._own_health
+            method, login = await self._look_up(client, authenticator.find_last_known)
+        await self._check_login(client, password, method, login)
+        return pages
+
+    async def _look_up(self, client: Client, find: RoleLookup) -> tuple[str, Login | None]:
+        """Return the client's method of authentication, and its role."""
+        method = await self._authenticator.method_for(client, may_trust=False, find=find)
+        return method, await find(client.user)
+
+    async def _check_login(self, client: Client, password: str, method: str, login: Login | None) -> None:
+        authenticator = self._authenticator
         if method == "password":
             verifier = authenticator.verifier_of(client.user, login)
             proved = verifier.iterations <= ITERATIONS_MAX and await asyncio.to_thread(

@@ -326,6 +326,8 @@ class PgConnection:
 
     def _end_with(self, error: TxndbError) -> NoReturn:
         """Send a FATAL error and end the connection."""
+        if self._session is not None:
+            self._session.transactions.note_error(error)
         self._out.append(error_response(error, "FATAL"))
         self.stream.flush()
         raise GoneError

@@ -48,6 +48,8 @@ class CopyIn(Protocol):
     """A callback to await when the operation has completed. It is set if the transaction must commit after this
     statement.
     """
+    on_success: Callable[[], None]
+    """A callback for the very end of a statement that has succeeded. It cannot wait or fail."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -75,6 +77,8 @@ class CopyOut(Protocol):
     tag: str
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
+    on_success: Callable[[], None]
+    """See `CopyIn.on_success`."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -93,6 +97,8 @@ class RowStream(Protocol):
     tag: str
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
+    on_success: Callable[[], None]
+    """See `CopyIn.on_success`."""
     counts: StatementCounts
     """The statement's statistics, whose row count grows as rows are streamed."""
 

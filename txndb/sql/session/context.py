@@ -5,6 +5,7 @@ Settings are stored as text. `apply_settings` converts those that hot paths need
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -94,6 +95,8 @@ class SessionContext:
         self.results = self.holdings.reservation(MemoryKind.RESULT)
         self.notices = Notices(self.holdings)
         self.timeouts = Timeouts(settings)
+        self._logged_from_us = math.inf
+        """The value of `log_min_duration_statement`."""
         self.reads_only = False
         """Whether transactions are read-only by default."""
         self.isolation = ""
@@ -153,6 +156,8 @@ class SessionContext:
         self.parameters["session_authorization"] = self.identity.session_user.name
         self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
         self.timeouts = Timeouts(settings)
+        logged_from_ms = int(settings.get("log_min_duration_statement"))
+        self._logged_from_us = math.inf if logged_from_ms < 0 else 1000 * logged_from_ms
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_snapshots = self.isolation in WEAK_LEVELS or (
@@ -235,9 +240,22 @@ class SessionContext:
             )
 
     def end_statement(
-        self, text: str, plan: Plan | None, spent_us: int, *, failed: bool, calls: int = 1
+        self,
+        text: str,
+        plan: Plan | None,
+        spent_us: int,
+        *,
+        failed: bool,
+        calls: int = 1,
+        is_streaming: bool = False,
     ) -> StatementCounts:
-        """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
+        """Record a statement in the node's statistics, and return the counts to which its rows are to be added.
+
+        If its rows or COPY data are still streaming, the caller uses `log_duration` at their end.
+        """
+        if spent_us >= self._logged_from_us and not (failed or is_streaming):
+            for _ in range(calls):
+                self.log_duration(text, spent_us)
         info = self.info
         statements = self.services.statements
         counts = statements.count(
@@ -254,6 +272,11 @@ class SessionContext:
             counts.ranges += self.committed_range_count
             self.committed_range_count = 0
         return counts
+
+    def log_duration(self, text: str, spent_us: int) -> None:
+        """Log a successful statement if it has taken at least `log_min_duration_statement`."""
+        if spent_us >= self._logged_from_us:
+            self.services.statements.log_duration(text, spent_us)
 
     def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
         """Build the context of a statement that runs inside a function or trigger. It keeps the outer statement's start

@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar, cast
@@ -217,6 +218,10 @@ class Execution:
             self._is_exhausted = True
             if self._ends_block:
                 await block.end_snapshot()
+        except (Exception, asyncio.CancelledError) as error:
+            if self._ends_block:
+                block.note_error(error)
+            raise
         finally:
             if self._ends_block:
                 block.release()

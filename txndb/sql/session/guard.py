@@ -337,5 +337,6 @@ class Guard:
             return
         if not self._transactions.is_sealed and task.cancelling() <= self._cancel_count_at_start:
             self._task_was_cancelled = True
+            self._transactions.note_error(error)
             task.cancel()
         task.get_loop().call_later(CANCEL_AGAIN_S, self._cancel_repeatedly, task, error)

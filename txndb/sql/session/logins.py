@@ -7,6 +7,7 @@ import msgspec
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.verifiers import Verifier
 from txndb.sql.catalog.readset import SHARED_OBJECTS
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.block import reading
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -30,6 +31,11 @@ async def find_login(services: SqlServices, name: str) -> Login | None:
     """Return a role's login attributes, or None if there is no such role."""
     with reading(services, None) as block:
         catalog = await block.catalog_for(SHARED_OBJECTS)
+    return login_in(catalog, name, services.wall_us())
+
+
+def login_in(catalog: Catalog, name: str, wall_us: int) -> Login | None:
+    """Return a role's login attributes in a given catalog, or None if it has no such role."""
     role = catalog.role(name)
     if role is None:
         return None
@@ -41,7 +47,7 @@ async def find_login(services: SqlServices, name: str) -> Login | None:
         may_log_in=role.login,
         superuser=role.superuser,
         valid_until_us=until_us,
-        expired=until_us is not None and until_us < services.wall_us(),
+        expired=until_us is not None and until_us < wall_us,
         member_of=frozenset(group.name for group in memberships.values()),
         connection_limit=role.connection_limit,
     )

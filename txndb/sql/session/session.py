@@ -369,9 +369,18 @@ class Session:
 
     def _record_statistics(self, source: Source, began_us: int, result: Result | None) -> None:
         """Record a finished statement in the node's statistics. `result` is None if it failed."""
-        counts = self.context.end_statement(
-            source.text, source.plan, self.services.wall_us() - began_us, failed=result is None
+        context = self.context
+        wall_us = self.services.wall_us
+        stream = None if result is None else result.copy or result.rest
+        counts = context.end_statement(
+            source.text,
+            source.plan,
+            wall_us() - began_us,
+            failed=result is None,
+            is_streaming=stream is not None,
         )
+        if stream is not None:
+            stream.on_success = lambda: context.log_duration(source.text, wall_us() - began_us)
         if result is None:
             return
         if result.columns is not None:

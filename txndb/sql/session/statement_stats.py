@@ -5,13 +5,15 @@ A statement's duration is measured until it returns its first rows, or until its
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections import defaultdict, deque
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Final
 
 import msgspec
 
+from txndb.primitives.histogram import Histogram
+from txndb.primitives.metric_labels import labeled
 from txndb.sql.catalog.activity import (
     StatementCounts,
     StatementFilter,
@@ -21,6 +23,7 @@ from txndb.sql.catalog.activity import (
 )
 from txndb.sql.catalog.virtual import ClusterStatements
 from txndb.sql.plan.physical import Plan
+from txndb.sql.session.abort_causes import AbortCause
 from txndb.sql.session.redaction import fingerprint, for_log, with_short_lists
 from txndb.sql.types.context import ScanCounts
 from txndb.txn.tracing import StatementTrace
@@ -29,7 +32,7 @@ KINDS_MAX: Final = 500
 TEXT_CHARS: Final = 2000
 TRACES_MAX: Final = 20
 BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
-"""The bucket boundaries of the duration histogram, from 20 µs to an hour."""
+"""The bucket boundaries of the console's histogram of durations, from 20 µs to an hour."""
 
 
 class StatementStats(msgspec.Struct):
@@ -64,7 +67,8 @@ class Statements:
     def __init__(self, slow_us: int, wall_us: Callable[[], int] = int) -> None:
         self.by_key: dict[StatementKey, StatementStats] = {}
         self._by_raw_text: dict[tuple[int, int, str], StatementStats] = {}
-        self.durations = [0] * (len(BOUNDS_US) + 1)
+        self._latency = Histogram(BOUNDS_US)
+        self.commit_latency = Histogram()
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
         self.log: Callable[[str], None] = lambda line: None
         self.peers: ClusterStatements | None = None
@@ -73,10 +77,12 @@ class Statements:
         """The total time that statements have spent in commit wait."""
         self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
         """The transactions that have ended, by database id."""
+        self.aborts = dict.fromkeys(AbortCause, 0)
+        self.retry_count = 0
+        """The number of aborted transactions that the server has run again by itself."""
         self.scans: ScanCounts = defaultdict(int)
         self._slow_us = slow_us
         self._wall_us = wall_us
-        self._total_us = 0
         self._failures = 0
         self._slow = 0
         self._evictions = 0
@@ -110,14 +116,27 @@ class Statements:
             counts.longest_us = spent_us
         if spent_us < counts.shortest_us:
             counts.shortest_us = spent_us
-        self._total_us += calls * spent_us
-        self.durations[bisect(BOUNDS_US, spent_us)] += calls
+        self._latency.observe(spent_us, calls)
         if failed:
             self._failures += 1
         if spent_us > self._slow_us:
             self._slow += 1
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
         return counts
+
+    @property
+    def durations(self) -> list[int]:
+        """The number of statements in each bucket of `BOUNDS_US`."""
+        return [above - below for below, above in pairwise([0, *self._latency.cumulative_counts(BOUNDS_US)])]
+
+    def log_duration(self, text: str, spent_us: int) -> None:
+        """Write PostgreSQL's line for `log_min_duration_statement`, but without the statement's constants."""
+        self.log(f"duration: {spent_us / 1000:.3f} ms  statement: {for_log(_shortened(text))}")
+
+    def count_abort(self, counts: TransactionCounts, cause: AbortCause) -> None:
+        """Count a transaction that did not commit, by its cause and in the `counts` of its database."""
+        counts.rollbacks += 1
+        self.aborts[cause] += 1
 
     def id_of(self, role_id: int, database_id: int, text: str) -> int:
         """Return the id for the lock requests of a statement that begins, and keep its text for their reports."""
@@ -171,11 +190,19 @@ class Statements:
 
     def metrics(self) -> dict[str, float]:
         return {
-            "txndb_statements_total": sum(self.durations),
-            "txndb_statement_seconds_total": self._total_us / 1e6,
+            "txndb_statements_total": self._latency.count,
+            "txndb_statement_seconds_total": self._latency.total_us / 1e6,
             "txndb_commit_wait_seconds_total": self.commit_wait_us / 1e6,
             "txndb_statements_failed_total": self._failures,
             "txndb_statements_slow_total": self._slow,
             "txndb_statement_batches_total": self._batches,
             "txndb_statements_batched_total": self._batched,
+            "txndb_transaction_commits_total": sum(counts.commits for counts in self.transactions.values()),
+            "txndb_transaction_retries_total": self.retry_count,
+            **{
+                labeled("txndb_transaction_aborts_total", cause=cause): count
+                for cause, count in self.aborts.items()
+            },
+            **self._latency.samples("txndb_statement_duration_seconds"),
+            **self.commit_latency.samples("txndb_commit_duration_seconds"),
         }

@@ -38,6 +38,7 @@ class StreamingResult:
         """The command tag, which is valid after the last row."""
         self.then: Callable[[], Awaitable[None]] | None = None
         """A callback to await after the last row. It is set if the transaction must commit after this statement."""
+        self.on_success: Callable[[], None] = lambda: None
         self.counts = StatementCounts()
         self._since_s = asyncio.get_running_loop().time()
         self._execution = execution
@@ -88,6 +89,7 @@ class StreamingResult:
         if self.then is not None:
             await run(self.then(), self._since_s)
         self.tag = f"SELECT {self._row_count}"
+        self.on_success()
 
     async def close(self) -> None:
         """Stop reading and release the stream."""
@@ -102,6 +104,7 @@ class StoredResult:
         self.rows = rows
         self.then: Callable[[], Awaitable[None]] | None = None
         """A callback to await after the last row. It is set if the transaction must commit after this statement."""
+        self.on_success: Callable[[], None] = lambda: None
         self.counts = StatementCounts()
         self._guard = guard
         self._since_s = asyncio.get_running_loop().time()
@@ -113,6 +116,7 @@ class StoredResult:
             await asyncio.sleep(0)  # The statement may have committed, so nothing may cancel it now.
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
+        self.on_success()
 
     async def close(self) -> None:
         """Drop the rows."""

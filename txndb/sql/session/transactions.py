@@ -291,6 +291,11 @@ class Transactions:
                 block.savepoints.clear()
         self.current = self._stream_block = None
 
+    def note_error(self, error: TxndbError) -> None:
+        """Record why the transaction is about to be ended from outside, for the count of aborts."""
+        if (block := self.latest) is not None:
+            block.note_error(error)
+
     async def failed(self, error: TxndbError) -> TxndbError:
         """Mark the current transaction, if any, as failed, and return the error to send to the client.
 
@@ -312,6 +317,7 @@ class Transactions:
         if block is None:
             return
         self.context.identity.redact_error(error)  # before SET LOCAL ROLE ends
+        block.note_error(error)
         is_conflict = isinstance(error, RetryError)
         if is_conflict or (
             isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry
@@ -417,6 +423,7 @@ class Transactions:
                 clear_frames(error.__traceback__)
                 if number == ATTEMPTS_MAX:
                     raise
+                self.context.services.statements.retry_count += 1
         raise AssertionError("unreachable")
 
     async def run_once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
@@ -442,11 +449,13 @@ class Transactions:
             self.context.identity.redact_error(error)
             try:
                 reported = await block.error_to_report(error)
+                block.note_error(reported)
             finally:
                 self._restore_settings(block)
                 await block.rollback()
             raise reported from None
-        except BaseException:
+        except BaseException as error:
+            block.note_error(error)
             self._restore_settings(block)
             await block.rollback()
             raise

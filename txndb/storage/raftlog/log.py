@@ -595,6 +595,10 @@ class RaftLog:
 
     # ---- space (P1)
 
+    def disk_bytes(self) -> int:
+        """Return the size of the segment files."""
+        return sum(segment.filled for segment in self._segments.values())
+
     def has_room(self) -> bool:
         """Return whether there is enough disk space to accept new proposals.
 

@@ -26,6 +26,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import Slot
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, StoreError
+from txndb.primitives.histogram import Histogram
 from txndb.raft import quorum
 from txndb.raft.types import NEVER_US, Entry, Message, Ready, Snapshot, SoftState
 from txndb.ranges.descriptor import node_of
@@ -79,6 +80,7 @@ class FlushLoop:
         """The Readys that the next flush makes durable."""
         self._flush_waiters: list[asyncio.Future[None]] = []
 
+        self.flush_durations = Histogram()
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = 0
@@ -254,8 +256,15 @@ class FlushLoop:
         self.flush_count += 1
         if self.recorder is not None:
             self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
-        future = self._log_io.run(pending.run)
+        future = self._log_io.run(lambda: self._run_flush(pending))
         future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
+
+    def _run_flush(self, pending: PendingFlush) -> None:
+        """Write and sync in the I/O worker. It is timed there, so that a late event loop is not blamed on the disk."""
+        now_us = self._env.time.monotonic_us
+        began_us = now_us()
+        pending.run()
+        self.flush_durations.observe(now_us() - began_us)
 
     def _on_flushed(
         self,

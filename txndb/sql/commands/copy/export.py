@@ -67,6 +67,7 @@ class CopyTo:
         self.binary = layout.binary
         self.column_count = len(output)
         self.then: Callable[[], Awaitable[None]] | None = None
+        self.on_success: Callable[[], None] = lambda: None
         self.tag = "COPY 0"
         self.error: TxndbError | None = None
         """An error that occurred while the first rows were read. As in PostgreSQL, the client gets it after the COPY
@@ -120,6 +121,7 @@ class CopyTo:
         if self.then is not None:
             await self._guard.run(self.then(), self._since_s)
         self.tag = f"COPY {self._count}"
+        self.on_success()
 
     def _encode(self, rows: list[Row]) -> list[bytes]:
         lines = self._lines(rows)

@@ -95,8 +95,9 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             assert isinstance(found.plan.root, InsertPlan)
             copy.skipper = RowSkipper(session, node.options, found.plan.root, names)
         return Result("COPY", copy=copy)
-    except BaseException:
+    except BaseException as error:
         if owns_block:
+            used.note_error(error)
             await used.rollback()
         raise
 
@@ -119,6 +120,7 @@ class CopyFrom:
         self.block = block
         self.owns_block = owns_block
         self.then: Callable[[], Awaitable[None]] | None = None
+        self.on_success: Callable[[], None] = lambda: None
         self.reader = reader
         self.batch = batch
         self.column_count = column_count
@@ -157,9 +159,10 @@ class CopyFrom:
     async def _run_guarded(self, work: Awaitable[None]) -> None:
         try:
             await self.session.guard.run(work, self.since_s)
-        except BaseException:
+        except BaseException as error:
             self._stop_sending()
             if self.owns_block:
+                self.block.note_error(error)
                 await self.block.rollback()  # after a cancel or timeout, no other code rolls it back
             raise
 
@@ -248,6 +251,7 @@ class CopyFrom:
             await self.session.transactions.commit(self.block)
         elif self.then is not None:
             await self.then()
+        self.on_success()
 
     async def abort(self, message: str) -> None:
         """Fail the COPY because the client gave up or took too long."""
@@ -262,6 +266,7 @@ class CopyFrom:
         if self.owns_block:
             try:
                 found = await self.block.error_to_report(error)
+                self.block.note_error(found)
             finally:
                 await self.block.rollback()
             if found is not error and isinstance(found, RetryError):

@@ -353,7 +353,7 @@ class WriteBatch(StatementBatch):
         self._block.check_lease()
         try:
             with self._txn.nowait_scope():
-                await self._block.commit()
+                await self._block.commit(batch_size=len(self._statements))
         except KeyExistsError:
             for statement in self._assuming_absent:
                 statement.executable.read_first_runs = READ_FIRST_RUNS
@@ -362,7 +362,3 @@ class WriteBatch(StatementBatch):
         if range_count == 1 or len(self._statements) == 1:
             for statement in self._statements:
                 statement.range_count = range_count
-        # The block has counted the wait once, but every statement of the batch has waited.
-        self._queue.services.statements.commit_wait_us += self._txn.commit_wait_us * (
-            len(self._statements) - 1
-        )

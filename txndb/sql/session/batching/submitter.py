@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError, drop_tracebacks
 from txndb.primitives.datum import Datum
+from txndb.sql.session.abort_causes import abort_cause
 from txndb.sql.session.api import Outcome, Result, command_tag
 from txndb.sql.session.batching.queues import BatchQueues, enqueue
 from txndb.sql.session.batching.statement import BatchedStatement
@@ -133,7 +134,7 @@ class Submitter:
                 )
             )
             return
-        counts.rollbacks += 1
+        self._services.statements.count_abort(counts, abort_cause(error))
         context.end_statement(source.text, executable.plan, spent_us, failed=True)
         if isinstance(error, TxndbError):
             self._planner.locate(source, error)

@@ -6,9 +6,12 @@ import json
 from collections.abc import Mapping
 
 
+def labeled(name: str, /, **labels: str) -> str:
+    return name + json.dumps(labels)
+
+
 def with_labels(metrics: Mapping[str, float], **labels: str) -> dict[str, float]:
-    suffix = json.dumps(labels)
-    return {name + suffix: float(value) for name, value in metrics.items()}
+    return {labeled(name, **labels): float(value) for name, value in metrics.items()}
 
 
 def split_labels(key: str) -> tuple[str, dict[str, str]]:
