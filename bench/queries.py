@@ -21,6 +21,8 @@ from tpch import tpch
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
 """Each suite with its default scale."""
+MODES = {"auto": "extra", "on": "columns only", "off": "rows"}
+"""The values of `txndb.columnar`, with their names in the table's head."""
 ROUNDS = 3
 ROUND_S = 0.1
 """The minimum length of a measurement round, in seconds.
@@ -84,8 +86,8 @@ class Server:
         ]
 
 
-def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int) -> tuple[str, bool]:
-    """Run a suite on PostgreSQL and on a txndb cluster of each size in `sizes`.
+def run(suite: Suite, sizes: Sequence[int], modes: Sequence[str], changed_percent: int) -> tuple[str, bool]:
+    """Run a suite on PostgreSQL and on a txndb cluster of each size in `sizes`, in each of the columnar `modes`.
 
     Return a Markdown table of the processor times, and whether txndb's answers all matched PostgreSQL's.
     """
@@ -95,27 +97,24 @@ def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int)
         peer.prepare(suite, changed_percent)
         expected = [peer.measure(query) for query in suite.queries]
     rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
+    head = ["Query", "PostgreSQL"]
     last, all_equal = ["**geometric mean**", ""], True
     for size in sizes:
         with temporary_cluster(size) as cluster:
             server = Server(cluster.nodes[0].url, pids_of(cluster.nodes))
             server.load(suite)
-            server.connection.execute(f"SET txndb.columnar = {columnar}")
-            server.prepare(suite, changed_percent)
-            ratios = []
-            for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
-                ms, actual = server.measure(query)
-                ratios.append(ms / peer_ms)
-                all_equal &= actual == answer
-                row.append(
-                    f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if actual == answer else ' **wrong answer**'}"
-                )
-            last.append(f"**{geometric_mean(ratios):.2g}**")
-    head = [
-        "Query",
-        "PostgreSQL",
-        *(f"Relative to PostgreSQL, {size} node{'s' * (size > 1)}" for size in sizes),
-    ]
+            for mode in modes:
+                server.connection.execute(f"SET txndb.columnar = {mode}")
+                server.prepare(suite, changed_percent if mode == modes[0] else 0)
+                ratios = []
+                for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
+                    ms, actual = server.measure(query)
+                    ratios.append(ms / peer_ms)
+                    all_equal &= actual == answer
+                    verdict = "" if actual == answer else " **wrong answer**"
+                    row.append(f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{verdict}")
+                head.append(f"{size} node{'s' * (size > 1)}, {MODES[mode]}")
+                last.append(f"**{geometric_mean(ratios):.2g}**")
     lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
     return "\n".join(lines) + "\n", all_equal
 
@@ -126,7 +125,7 @@ def main() -> int:
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("--scale", type=float, help="1 for shop and 0.1 for tpch, if not given")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1], help="the sizes of the clusters")
-    parser.add_argument("--columnar", choices=("auto", "on", "off"), default="auto", help="txndb.columnar")
+    parser.add_argument("--columnar", choices=MODES, nargs="+", default=["auto"], help="txndb.columnar")
     parser.add_argument("--change", type=int, default=0, metavar="PERCENT", help="change rows of tpch first")
     options = parser.parse_args()
     if options.change and options.suite != "tpch":

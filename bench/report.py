@@ -1,7 +1,8 @@
-"""Runs the benchmarks one after another, and replaces all tables of `docs/performance.md`. `make bench` runs it.
+"""Runs benchmarks one after another, and replaces their tables in the manual. `make bench` runs it.
 
-The full output of each benchmark, with its goals, is kept in `build/bench`. The page is changed only when all have
-finished, so it never mixes the figures of different machines or releases.
+`docs/performance.md` is changed only when all of its benchmarks have finished, so it never mixes the figures of
+different machines or releases. Each table of `docs/architecture/measurements.md` names its own setup, and can be
+replaced alone. The full output of each benchmark, with its goals, is kept in `build/bench`.
 """
 
 from __future__ import annotations
@@ -23,18 +24,23 @@ from support.publish import replace_between, text_around
 from txndb.releases.versions import RELEASE
 
 PAGE = ROOT / "docs" / "performance.md"
+DETAILS_PAGE = ROOT / "docs" / "architecture" / "measurements.md"
 OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
+    "scaleout": "scaleout.py",
     "hosts": "hosts.py",
-    "aged": "aged.py",
-    "everyday": "everyday.py",
     "ratios": "ratios.py --seconds 3",
+    "processes": "processes.py",
+    "everyday": "everyday.py",
+    "shop": "queries.py shop --nodes 1 3",
+    "tpch": "queries.py tpch --columnar auto off --change 1",
     "figures": "run.py",
+}
+"""The command for each marker of `PAGE`."""
+DETAILS = {
+    "aged": "aged.py",
     "large": "large.py --rows 1000000",
     "real sizes": "realsizes.py",
-    "shop": "queries.py shop --nodes 1 3",
-    "tpch on rows": "queries.py tpch --columnar off",
-    "tpch": "queries.py tpch --nodes 1 3 --change 1",
     "spread": "spread.py tpch",
     "analytics": "analytics.py",
     "passes": "duckdb_passes.py",
@@ -45,8 +51,6 @@ BENCHMARKS = {
     "subscriptions": "subscriptions.py",
     "placement": "placement.py",
     "overload": "overload.py --nodes 3 --workloads select update tpcb --pairs select:select select:scan update:update",
-    "processes": "processes.py",
-    "scaleout": "scaleout.py",
     "scale": "scale.py",
     "scale of tpcc": "scale_tpcc.py",
     "sharding": "sharding.py",
@@ -54,7 +58,7 @@ BENCHMARKS = {
     "tls": "tls.py 5",
     "costs": "costs.py",
 }
-"""The command for each marker of the page."""
+"""The command for each marker of `DETAILS_PAGE`."""
 
 
 def describe_setup() -> str:
@@ -85,14 +89,53 @@ def extract_results(output: str) -> str:
     return "\n".join(re.findall(r"(?:^\|.*\n)+", output, re.MULTILINE)) or output
 
 
+def measure(name: str, command: str) -> str | None:
+    """Return a benchmark's command and results as Markdown, or None if it failed. An output that is kept is reused."""
+    path = OUTPUTS / f"{name}.txt"
+    if not path.exists() and (output := run_benchmark(command)):
+        path.write_text(output, "utf-8")
+    if not path.exists():
+        return None
+    return f"```sh\npython bench/{command}\n```\n\n{extract_results(path.read_text('utf-8'))}"
+
+
+def rewrite_page(setup: str) -> list[str]:
+    """Replace all tables of `PAGE` or none, and return the benchmarks that failed."""
+    tables = {name: measure(name, command) for name, command in BENCHMARKS.items()}
+    failed = [name for name, table in tables.items() if table is None]
+    if not failed:
+        for name, text in {"setup": setup, **tables}.items():
+            replace_between(PAGE, name, text)
+    return failed
+
+
+def rewrite_details(names: list[str], setup: str) -> list[str]:
+    """Replace some tables of `DETAILS_PAGE`, and return the benchmarks that failed."""
+    failed = []
+    for name in names:
+        if (table := measure(name, DETAILS[name])) is None:
+            failed.append(name)
+        else:
+            replace_between(DETAILS_PAGE, name, f"{table}\n{setup}")
+    return failed
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--resume", action="store_true", help="run only the benchmarks that have not finished"
     )
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        choices=[PAGE.stem, *DETAILS],
+        default=[PAGE.stem, *DETAILS],
+        help="replace only the page on performance, or these tables of the other page",
+    )
     options = parser.parse_args()
-    for name in ("setup", *BENCHMARKS):
-        text_around(PAGE, name)  # A missing marker is reported before the long run.
+    for page, names in ((PAGE, ("setup", *BENCHMARKS)), (DETAILS_PAGE, DETAILS)):
+        for name in names:
+            text_around(page, name)  # A missing marker is reported before the long run.
     setup = describe_setup()
     setup_path = OUTPUTS / "setup.txt"
     if not options.resume:
@@ -101,16 +144,10 @@ def main() -> None:
         setup_path.write_text(setup, "utf-8")
     elif not setup_path.exists() or setup_path.read_text("utf-8") != setup:
         parser.error("there is no run with this machine and these versions to resume")
-    paths = {name: OUTPUTS / f"{name}.txt" for name in BENCHMARKS}
-    for name, path in paths.items():
-        if not path.exists() and (output := run_benchmark(BENCHMARKS[name])):
-            path.write_text(output, "utf-8")
-    if failed := [name for name, path in paths.items() if not path.exists()]:
+    failed = rewrite_page(setup) if PAGE.stem in options.only else []
+    failed += rewrite_details([name for name in options.only if name in DETAILS], setup)
+    if failed:
         raise SystemExit(f"These benchmarks failed, and --resume repeats them: {', '.join(failed)}.")
-    replace_between(PAGE, "setup", setup)
-    for name, path in paths.items():
-        results = extract_results(path.read_text("utf-8"))
-        replace_between(PAGE, name, f"```sh\npython bench/{BENCHMARKS[name]}\n```\n\n{results}")
 
 
 if __name__ == "__main__":

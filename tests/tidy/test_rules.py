@@ -56,7 +56,7 @@ def cited_ids(path: Path) -> set[str]:
     if path.is_relative_to(ROOT / "tests"):
         return set(EXPLICIT_CITATION.findall(text))
     rule_ids = set(CITATION.findall(text)) - {"S3"}  # S3 is the object store.
-    if path.name == "performance.md":
+    if path.name in ("performance.md", "measurements.md"):
         return rule_ids - TPCH_QUERIES
     return rule_ids
 
