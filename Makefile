@@ -4,8 +4,12 @@
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
 # runs txndb faster than a default build from source, such as pyenv's.
-CAN_SERVE := import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))
-PYTHON ?= $(shell /usr/bin/python3 -c '$(CAN_SERVE)' 2>/dev/null && echo /usr/bin/python3 || echo python3)
+PYTHONS := /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 python3.15
+first_python_before = $(shell for python in $(PYTHONS); do \
+	$$python -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < ($(1), $(2)))' 2>/dev/null \
+	&& echo $$python && break; done)
+# Python 3.15 is the last resort, because it has neither storage on disk nor columnar copies.
+PYTHON ?= $(or $(call first_python_before,3,15),$(call first_python_before,4,0),python3)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed

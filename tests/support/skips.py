@@ -2,6 +2,10 @@
 
 A skip is allowed only if the test needs a capability that cannot be installed as a package, and a probe at the start
 of the run found that capability missing.
+
+On a Python for which rocksdict and DuckDB have no wheels, a test or module is skipped as soon as it fails with an error
+that names the missing package. Only a test that would not see such an error must call `require`. On other Pythons, these
+packages always count as available, so their absence fails the tests.
 """
 
 from __future__ import annotations
@@ -9,12 +13,15 @@ from __future__ import annotations
 import os
 import subprocess
 import tempfile
+import traceback
+from collections.abc import Generator
 from enum import Enum
 from functools import cache
 from pathlib import Path
 
 import pytest
 
+from txndb.host import wheels
 from txndb.testing.jepsen import namespaces
 
 ROOT = Path(__file__).parents[2]
@@ -29,10 +36,18 @@ class Capability(Enum):
     NETWORK_FAULTS = "the privilege to create network namespaces and filter their packets"
     PACKET_DELAYS = "kernel support for delaying packets"
     MOUNTS = "the privilege to mount a tmpfs"
+    ROCKSDICT = "rocksdict for storage on disk, which needs Python 3.11 to 3.14"
+    DUCKDB = "DuckDB for columnar copies, which needs Python 3.11 to 3.14"
 
     @property
     def skip_reason(self) -> str:
         return f"this machine lacks {self.value}"
+
+
+_ERRORS_WITHOUT = {
+    Capability.ROCKSDICT: ("No module named 'rocksdict'", wheels.NO_ROCKSDICT),
+    Capability.DUCKDB: ("No module named 'duckdb'", wheels.NO_DUCKDB),
+}
 
 
 def _succeeds(*command: str) -> bool:
@@ -49,6 +64,10 @@ def is_available(capability: Capability) -> bool:
     The trial mounts and packet filters are created in temporary Linux namespaces, so they do not affect the machine.
     """
     match capability:
+        case Capability.ROCKSDICT:
+            return not wheels.is_left_out("rocksdict")
+        case Capability.DUCKDB:
+            return not wheels.is_left_out("duckdb")
         case Capability.GIT_HISTORY:
             return _succeeds("git", "cat-file", "-e", FIRST_RELEASE)
         case Capability.USER_NAMESPACES:
@@ -71,6 +90,31 @@ def require(capability: Capability) -> None:
     """Skip the running test if the capability is missing."""
     if not is_available(capability):
         pytest.skip(capability.skip_reason)
+
+
+def _skip_if_package_is_left_out(report: pytest.TestReport | pytest.CollectReport, error: str) -> None:
+    for capability, messages in _ERRORS_WITHOUT.items():
+        if not is_available(capability) and any(message in error for message in messages):
+            report.outcome = "skipped"
+            report.longrepr = (str(ROOT / report.fspath), 1, capability.skip_reason)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    if report.failed:
+        _skip_if_package_is_left_out(report, report.longreprtext)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    call: pytest.CallInfo[None],
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed and call.excinfo is not None:
+        _skip_if_package_is_left_out(report, "".join(traceback.format_exception(call.excinfo.value)))
+    return report
 
 
 class StrictSkips:

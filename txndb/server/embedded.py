@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Final
 from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, StoreError, UnavailableError
 from txndb.host import platform
+from txndb.host.wheels import require_rocksdict
 from txndb.primitives.ids import NodeId
 from txndb.server.config import parse_size
 from txndb.server.disk.datadir import DataDir
@@ -177,6 +178,7 @@ class Embedded:
                 hint=hint,
             )
         if self._path is not None:
+            require_rocksdict(f"open the data directory {self._path}")
             from txndb.storage.rocks_threads import THREAD_POOLS
 
             THREAD_POOLS.check_usable(str(self._path))

@@ -5,6 +5,9 @@ injected in a proxy that the nodes advertise (`proxy`), process faults with sign
 `stallable`. `skew` needs libfaketime (Debian: faketime) and a cluster made with `clocks=True`, whose clock error bound
 is 100 ms, so that each commit waits for 200 ms.
 
+On a Python for which rocksdict has no wheel, the nodes keep their data in memory. `stall_disk` and `restart` then raise
+`StoreError`, as does `heal` after a crash.
+
 Invariant: `close` (or the end of the `with` block) stops everything that was started, whatever happened.
 """
 
@@ -19,6 +22,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from txndb.client.connection import Connection, connect
+from txndb.host.wheels import require_rocksdict
 from txndb.testing import stallable
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port, wait_replicated
 from txndb.tools.proxy import FaultProxy
@@ -137,6 +141,7 @@ class RealCluster:
     def restart(self, node: int) -> None:
         """Start a node again, on its directory; returns when it serves."""
         it = self._node(node)
+        require_rocksdict(f"restart node {node} with its data")
         self._stall_markers[node].unlink(missing_ok=True)
         if it.is_running:
             it.stop()
@@ -155,6 +160,7 @@ class RealCluster:
 
     def stall_disk(self, node: int) -> None:
         """Make a node's writes and syncs hang, until `resume_disk`, `restart` or `heal`. Its process keeps running."""
+        require_rocksdict(f"stall the disk of node {node}")
         self._stall_markers[self._node(node).number].touch()
         self._note(f"stall the disk of node {node}")
 

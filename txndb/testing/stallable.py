@@ -16,6 +16,7 @@ import runpy
 import select
 import sys
 from collections.abc import Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,10 +38,13 @@ def _held_by(marker: str, call: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _run() -> None:
-    from rocksdict import Rdict
+    calls: list[tuple[object, str]] = [(os, "pwrite"), (os, "fsync"), (os, "fdatasync")]
+    if find_spec("rocksdict") is not None:
+        from rocksdict import Rdict
 
+        calls.append((Rdict, "flush_wal"))
     _, marker, _python, _dash_m, module, *arguments = sys.argv
-    for owner, name in ((os, "pwrite"), (os, "fsync"), (os, "fdatasync"), (Rdict, "flush_wal")):
+    for owner, name in calls:
         if hasattr(owner, name):
             setattr(owner, name, _held_by(marker, getattr(owner, name)))
     sys.argv = [module, *arguments]

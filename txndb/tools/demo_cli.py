@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from txndb.host.wheels import is_left_out, require_rocksdict
+
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
@@ -38,6 +40,15 @@ def run_demo(
     from txndb.tools.localcluster import LocalCluster
     from txndb.tools.regions import RegionalCluster
 
+    if regions:
+        require_rocksdict("bring back a lost region")
+    elif kill and nodes == 2 and not analytics:
+        require_rocksdict("restart the leader, without which two nodes have no quorum")
+    if is_left_out("rocksdict"):
+        click.echo(
+            "This demo leaves out storage on disk and the restart of a killed node, which need Python 3.11 to 3.14.",
+            err=True,
+        )
     directory = Path(tempfile.mkdtemp(prefix="txndb-demo-"))
     if not as_json:
         click.echo(f"Starting {nodes} node{'s' if nodes > 1 else ''} …")
@@ -58,10 +69,11 @@ def run_demo(
                 result = _grow(cluster, as_json)
             else:
                 result = _run(cluster, seconds, kill and nodes > 1, as_json)
-            _report(result, as_json, restarted=not (grow or regions))
+            _report(result, as_json, killed_leader=not (grow or regions))
             ok = result.ok
             if not as_json:
-                _run_sql_or_shell(ctx, cluster.nodes[0].url, execute)
+                gateway = next(node for node in cluster.nodes if node.is_running)
+                _run_sql_or_shell(ctx, gateway.url, execute)
     finally:
         if ok:
             shutil.rmtree(directory)
@@ -145,16 +157,15 @@ def _run_with_bar(run: Demo, seconds: float) -> DemoResult:
         return asyncio.run(run.run(watch))
 
 
-def _report(result: DemoResult, as_json: bool, *, restarted: bool) -> None:
+def _report(result: DemoResult, as_json: bool, *, killed_leader: bool) -> None:
     from txndb.tools.demo import describe
 
     if as_json:
         click.echo(msgspec.json.encode(result).decode())
         return
-    if result.killed_node and restarted:
-        click.echo(
-            f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and started again."
-        )
+    if result.killed_node and killed_leader:
+        fate = "stayed down" if is_left_out("rocksdict") else "started again"
+        click.echo(f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and {fate}.")
     for name, value in describe(result):
         click.echo(f"  {name:<30} {value}")
     click.secho("ok" if result.ok else "NOT OK", fg="green" if result.ok else "red", bold=True)

@@ -24,6 +24,7 @@ import msgspec
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, StoreError
 from txndb.host.platform import sync_directory, sync_file
+from txndb.host.wheels import require_rocksdict
 
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
@@ -51,8 +52,9 @@ class DataDir:
         """Create the directory if it is missing, and lock it.
 
         Raise `StoreError` if another process has locked it, if it holds unrelated files instead of a node's data, if it
-        was marked as corrupt, or if it cannot be written.
+        was marked as corrupt, or if it cannot be written. Without rocksdict, raise it before any file is touched.
         """
+        require_rocksdict(f"open the data directory {path}")
         try:
             must_not_be_foreign(path)
             _must_not_be_quarantined(path)

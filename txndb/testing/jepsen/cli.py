@@ -15,6 +15,8 @@ from typing import Final
 import click
 import msgspec
 
+from txndb.errors import StoreError
+from txndb.host.wheels import require_rocksdict
 from txndb.testing.jepsen.nemesis import NEMESES
 from txndb.testing.jepsen.plan import plan_rounds, unavailable
 from txndb.testing.jepsen.report import RoundReport, RunReport, over_all
@@ -103,6 +105,11 @@ def command(
     secure: bool,
 ) -> None:
     """Run node processes under real faults, and check the history with the simulator's checkers."""
+    try:
+        require_rocksdict("crash and restart nodes")
+    except StoreError as error:
+        click.echo(f"txndb: {error.message}. {error.hint}", err=True)
+        sys.exit(EXIT_FAILURE)
     say = (lambda text: None) if as_json else click.echo
     where = directory or Path("jepsen-runs") / time.strftime("%Y%m%dT%H%M%S")
     seed = seed or time.time_ns() % 1_000_000
