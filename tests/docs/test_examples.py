@@ -2,7 +2,8 @@
 
 `sh` blocks run in one shell, and `sql` blocks in `txndb sql`. A `python` block is executed, or saved if its first
 line names a file. A `text` block is the expected output of the previous block, with … as a wildcard. Only the ports
-are changed, because the default ports may be in use.
+are changed, because the default ports may be in use. Like a reader who pastes a block, the test waits for the nodes
+that it has started only after the block's last command, unless the page says to wait for each.
 """
 
 import os
@@ -24,11 +25,13 @@ ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 IS_REPLICATED = "SELECT 'yes' FROM txndb_internal.ranges HAVING min(cardinality(replicas)) = 3"
 DONE = "the command has ended with"
+READY = " ready in "
 
 
 class Terminal:
-    def __init__(self, directory, ports):
+    def __init__(self, directory, ports, *, waits_for_each_node):
         self.directory, self.ports = directory, ports
+        self.waits_for_each_node = waits_for_each_node
         programs = Path(sys.executable).parent
         (directory / ".venv").symlink_to(programs.parent)
         variables = {"PATH": f"{programs}:{os.environ['PATH']}", "TXNDB_URL": f"127.0.0.1:{ports['7432']}"}
@@ -43,9 +46,9 @@ class Terminal:
             start_new_session=True,
         )
 
-    def read_until(self, *marks):
+    def read_until(self, mark):
         output = ""
-        while not all(mark in output for mark in marks):
+        while mark not in output:
             line = self.shell.stdout.readline()
             assert line and not line.startswith("txndb: "), output + line
             output += line
@@ -55,20 +58,29 @@ class Terminal:
         # Wait for replication, which finishes before a human reader gets to this step.
         if command.startswith("kill -9"):
             self.run(f"until txndb sql -e {shlex.quote(IS_REPLICATED)} | grep -q yes; do :; done")
-        if is_node := command.endswith("&"):
+        if command.endswith("&"):
             first = f"--sql {self.ports['7432']} --rpc {self.ports['7433']} --http {self.ports['7480']}"
             command = command[:-1] + (first if "--data n1" in command else "--rpc 0 --http 0") + " &"
             command = command if "--sql" in command else command[:-1] + "--sql 0 &"
         print(f"{command}\necho {DONE} $?", file=self.shell.stdin, flush=True)
-        output = self.read_until(DONE, *[" ready in "] * is_node)
+        output = self.read_until(DONE)
         assert f"{DONE} 0" in output, output
+        return output
+
+    def paste(self, commands):
+        output = "".join(map(self.run, commands))
+        while output.count(READY) < sum(command.endswith("&") for command in commands):
+            output += self.read_until(READY)
         return output
 
     def run_block(self, language, text):
         if language == "sql":
             return self.run(f"txndb sql -e {shlex.quote(text)}")
         if language == "sh":
-            return "".join(self.run(one) for one in text.replace("\\\n", "").splitlines())
+            commands = text.replace("\\\n", "").splitlines()
+            if self.waits_for_each_node:
+                return "".join(self.paste([command]) for command in commands)
+            return self.paste(commands)
         if named := re.match(r"# (\w+\.py)\n", text):
             (self.directory / named[1]).write_text(text)
             return ""
@@ -84,7 +96,8 @@ class Terminal:
 def test_readme_and_tutorial_examples_run_and_print_the_documented_output(page, tmp_path):
     ports = {port: str(free_port()) for port in ("7432", "7433", "7480", "7532", "7632")}
     text = re.sub("|".join(ports), lambda found: ports[found[0]], (ROOT / page).read_text("utf-8"))
-    terminal, output, compared = Terminal(tmp_path, ports), "", 0
+    terminal = Terminal(tmp_path, ports, waits_for_each_node="each after the previous one" in text)
+    output, compared = "", 0
     try:
         for language, block in BLOCK.findall(text):
             if language == "text":
