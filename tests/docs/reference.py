@@ -14,6 +14,7 @@ from txndb.cluster.policy import ClusterSettings, Zone
 from txndb.resources.limits import CEILINGS, NodeLimits
 from txndb.server.metrics import BY_SUBJECT, metric_type
 from txndb.shell.cli import main
+from txndb.sim.canaries import CANARIES
 from txndb.sql.catalog.parameters import SETTINGS, STORAGE_PARAMETERS
 from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.virtual import INTERNAL
@@ -385,7 +386,26 @@ def catalog_differences():
     )
 
 
+def canaries():
+    rows = [
+        (
+            canary.rule + "".join(f" (with {rule})" for rule in canary.besides),
+            f"{canary.broken[0].upper()}{canary.broken[1:]}.",
+            ", ".join(map(code, canary.workloads)) or "any",
+        )
+        for canary in CANARIES
+    ]
+    return page(
+        "Canaries",
+        """Each [canary](testing.md#canaries) disables one [rule](../architecture/rules.md). The search for it runs only
+        seeds that have one of the listed [workloads](workloads-and-checkers.md#workloads) or
+        [actions](../architecture/simulator.md). [`CANARIES`](../../txndb/sim/canaries.py) also has the faults that
+        it needs.""",
+        table(("Canary", "The bug", "Workloads or actions"), rows),
+    )
+
+
 PAGES = {
-    one.__name__.replace("_", "-"): one
-    for one in (functions, types, settings, commands, metrics, system_tables, catalog_differences)
-}
+    f"reference/{generate.__name__.replace('_', '-')}": generate
+    for generate in (functions, types, settings, commands, metrics, system_tables, catalog_differences)
+} | {"development/canaries": canaries}

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.golden
 @pytest.mark.parametrize("name", PAGES)
 def test_generated_page_matches_its_golden_file(name):
-    path, text = ROOT / f"docs/reference/{name}.md", PAGES[name]()
+    path, text = ROOT / f"docs/{name}.md", PAGES[name]()
     check_golden_file(path, text)
 
 
