@@ -37,7 +37,7 @@ import msgspec
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
 from txndb.host.platform import host_id
-from txndb.releases.versions import RELEASE
+from txndb.releases.versions import RELEASE, Since
 from txndb.server.config import WILDCARD_HOSTS, ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
@@ -305,6 +305,7 @@ class NodeProcess:
     async def _start_sql(
         self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
     ) -> str:
+        from txndb.server.cancel_requests import forward_cancel_requests
         from txndb.server.pg.listener import PgServer
 
         self._pg = PgServer(
@@ -315,8 +316,10 @@ class NodeProcess:
             process_ids=node.sql.services.new_process_id,
         )
         self._pg.quorum_error = node.health.quorum_error
+        forward_cancel_requests(node, self._pg)
         if self._parent is None:
             return await bind("sql", listener, self._pg.start)
+        self._pg.can_forward_long_keys = lambda: node.version_in_use >= Since.LONG_CANCEL_KEYS
         self._parent.pass_clients_to(self._pg)
         return join_address(listener.host, listener.port)
 
@@ -352,8 +355,8 @@ class NodeProcess:
         source.has_quorum = lambda: node.health.quorum_error() is None
         source.warnings = node.health.warnings
         source.why_not_restored = node.health.why_not_restored
-        if self._parent is not None and self._pg is not None:
-            siblings = Siblings(node, self._pg, all_metrics)
+        if self._parent is not None:
+            siblings = Siblings(node, all_metrics)
             source.trouble = siblings.why_not_serving
             source.metrics_by_node = siblings.metrics
         if self._http is not None:

@@ -73,10 +73,8 @@ class PgServer:
         it.
         """
         self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
+        """Forwards a cancel request for an unknown connection to the node that has it."""
         self.can_forward_long_keys: Callable[[], bool] = lambda: True
-        """With `--processes`, forwards a cancel request for an unknown connection to the machine's other node
-        processes.
-        """
         self._listener: asyncio.Server | None = None
         self._connections: dict[int, PgConnection] = {}
         self._tasks: dict[asyncio.Task[None], PgConnection] = {}

@@ -272,3 +272,8 @@ class SqlServices:
             if len(shape) <= SHAPES_TEXT_MAX:
                 self.shapes.put(shape, lifting, len(shape))
         return lifting
+
+
+def is_process_of(process_id: int, node: int) -> bool:
+    """Return whether a process id is among those that the node gives to its sessions."""
+    return process_id // (PROCESSES_MAX + 1) == node % PROCESS_ID_NODES

@@ -21,7 +21,7 @@ from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.session.block import Block
-from txndb.sql.session.services import PROCESS_ID_NODES, PROCESSES_MAX, SqlServices
+from txndb.sql.session.services import SqlServices, is_process_of
 
 OnCommit = Literal["DROP", "DELETE ROWS"]
 RunIn = Callable[[str, Block | None], Awaitable[object]]
@@ -101,7 +101,7 @@ def orphaned_schemas(services: SqlServices, catalog: Catalog, database_id: int) 
     for schema in catalog.schemas(database_id):
         if match := _NAME.match(schema.name):
             process_id, incarnation = map(int, match.groups())
-            is_local = process_id // (PROCESSES_MAX + 1) == services.host.node % PROCESS_ID_NODES
+            is_local = is_process_of(process_id, services.host.node)
             if is_local and incarnation != services.host.incarnation:
                 names.append(schema.name)
     return names

@@ -1,0 +1,42 @@
+"""Forwards a cancel request to the node that has its session.
+
+A client sends the request on a new connection, which a load balancer, or the supervisor of `--processes`, may give to
+any node. The process id names the session's node, and only that node checks the secret. A node of an earlier release
+answers these calls only if it runs with `--processes`. Otherwise it refuses them, and the request has no effect.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.cluster.node import Node
+from txndb.pgwire.backend import secret_bytes
+from txndb.releases.versions import Since
+from txndb.server.pg.listener import PgServer
+from txndb.sql.session.services import is_process_of
+
+_CANCEL: Final = "cancel request"
+_CANCEL_LONG: Final = "cancel with a long key"
+
+
+def forward_cancel_requests(node: Node, pg: PgServer) -> None:
+    """Make `pg` forward the requests for other nodes' sessions, and accept those that other nodes forward."""
+
+    async def forward(process_id: int, secret: int) -> None:
+        for other in sorted(node.health.present()):
+            if other == node.node or not is_process_of(process_id, other):
+                continue
+            if secret < 2**32:
+                await node.member_calls.ask(other, _CANCEL, (process_id, secret), bool)
+            elif node.version_in_use >= Since.LONG_CANCEL_KEYS:
+                await node.member_calls.ask(other, _CANCEL_LONG, (process_id, secret_bytes(secret)), bool)
+
+    async def on_cancel(key: tuple[int, int]) -> bool:
+        return pg.cancel(*key)
+
+    async def on_long_cancel(key: tuple[int, bytes]) -> bool:
+        return pg.cancel(key[0], int.from_bytes(key[1], "big"))
+
+    pg.cancel_elsewhere = forward
+    node.member_calls.answer(_CANCEL, tuple[int, int], on_cancel)
+    node.member_calls.answer(_CANCEL_LONG, tuple[int, bytes], on_long_cancel)
