@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from hashlib import sha256
 from typing import Final
 
 from txndb.pgwire import frontend
@@ -39,7 +40,9 @@ class PreparedStatements:
             if name:
                 return name, b""
             self._count += 1
-            name = names[key] = f"txndb_{self._count}"
+            # A pooler may share a session among clients, so one name must never stand for two statements.
+            digest = sha256(repr(key).encode()).hexdigest()[:24]
+            name = names[key] = f"txndb_{self._count}_{digest}"
         prefix = b"".join(self._to_close) + frontend.parse(name, *key)
         self._to_close.clear()
         return name, prefix
