@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-# --- shown from here
 from pathlib import Path
 
+# --- shown from here
 import pytest
 
 from txndb.client import Connection, run_transaction
@@ -67,6 +67,9 @@ def test_an_order_survives_the_loss_of_any_node(shop: SimulatedCluster, node: in
     assert shop_totals(shop) == (1, 90, 2)
 
 
+# --- to here
+
+
 def test_order_for_a_sold_out_item_fails(shop: SimulatedCluster) -> None:
     connection = shop.connect()
     for order in range(3):
@@ -74,9 +77,6 @@ def test_order_for_a_sold_out_item_fails(shop: SimulatedCluster) -> None:
     with pytest.raises(LookupError):
         place_order(connection, 3)
     assert shop_totals(shop) == (0, 85, 3)
-
-
-# --- to here
 
 
 def test_guide_shows_the_same_code_as_this_file() -> None:
