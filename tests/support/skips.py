@@ -4,8 +4,8 @@ A skip is allowed only if the test needs a capability that cannot be installed a
 of the run found that capability missing.
 
 On a Python for which rocksdict and DuckDB have no wheels, a test or module is skipped as soon as it fails with an error
-that names the missing package. Only a test that would not see such an error must call `require`. On other Pythons, these
-packages always count as available, so their absence fails the tests.
+that names the missing package. Only a test that would not see such an error must call `require`. On other Pythons,
+these packages always count as available, so their absence fails the tests.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ NO_ROCKSDICT: Final = "storage on disk needs the package rocksdict"
 NO_DUCKDB: Final = "columnar copies need Python 3.11 to 3.14, for which DuckDB's tested versions have wheels"
 _OTHER_PYTHON: Final = (
     "Use Python 3.11 to 3.14: create an environment with `python3.14 -m venv DIR` or "
-    "`uv venv --seed --python 3.14 DIR`, and install txndb there. In a clone, run `make clean venv PYTHON=python3.14`."
+    "`uv venv --seed --python 3.14 DIR`, and install txndb there. In a clone, run `make clean venv PYTHON=python3.14`"
 )
 
 
@@ -27,11 +27,12 @@ def is_left_out(package: str) -> bool:
 
 
 def require_rocksdict(action: str) -> None:
-    """Raise `StoreError` if rocksdict is missing. `action` completes the words "cannot …" in its message."""
+    """Raise `StoreError` if rocksdict is missing. `action` completes the words "cannot …" in its message.
+
+    The advice is part of the message, because the traceback of a program with an embedded database shows no hint.
+    """
     if is_left_out("rocksdict"):
         python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
-        raise StoreError(
-            f"cannot {action}: {NO_ROCKSDICT}, which has no wheel for {python}", hint=_OTHER_PYTHON
-        )
+        raise StoreError(f"cannot {action}: {NO_ROCKSDICT}, which has no wheel for {python}. {_OTHER_PYTHON}")
     if find_spec("rocksdict") is None:
-        raise StoreError(f"cannot {action}: {NO_ROCKSDICT}", hint="Install it with `pip install rocksdict`.")
+        raise StoreError(f"cannot {action}: {NO_ROCKSDICT}. Install it with `pip install rocksdict`")

@@ -108,7 +108,7 @@ def command(
     try:
         require_rocksdict("crash and restart nodes")
     except StoreError as error:
-        click.echo(f"txndb: {error.message}. {error.hint}", err=True)
+        click.echo(f"txndb: {error.message}", err=True)
         sys.exit(EXIT_FAILURE)
     say = (lambda text: None) if as_json else click.echo
     where = directory or Path("jepsen-runs") / time.strftime("%Y%m%dT%H%M%S")
