@@ -7,8 +7,7 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from tests.security.conftest import ROLES, Secured
-from tests.support.server.security import TOKEN
+from tests.support.server.security import ROLES, TOKEN, Secured
 from tests.support.waiting import wait_until
 from txndb.client import connect
 from txndb.tools.keyring import Keyring

@@ -43,7 +43,7 @@ from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session import migrations, reference_tables
-from txndb.sql.session.abort_causes import AbortCause, abort_cause
+from txndb.sql.session.abort_causes import AbortCause
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.block_state import BlockState
 from txndb.sql.session.notifications import PendingNotifies
@@ -104,7 +104,6 @@ class Block:
 
     __slots__ = (
         "_open_counts",
-        "abort_cause",
         "advisory_lease",
         "audited",
         "base",
@@ -176,8 +175,6 @@ class Block:
         """Whether the transaction must start with the newest catalog version, because it is the retry of one whose
         catalog turned out to be outdated while a statement ran.
         """
-        self.abort_cause: AbortCause | None = None
-        """The cause of the error from which the transaction has not recovered, if any."""
         self.counts: TransactionCounts | None = None
         """The counters of the session's database, until this transaction has been counted as ended."""
         self.own_ddl = False
@@ -698,10 +695,6 @@ class Block:
             return check_error
         return error
 
-    def note_error(self, error: BaseException) -> None:
-        """Record an error for the count of aborts. Only the first counts, because later ones follow from it."""
-        self.abort_cause = self.abort_cause or abort_cause(error)
-
     def count_commit(self) -> None:
         """Count the transaction as committed in pg_stat_database, unless it has been counted."""
         if self.counts is not None:
@@ -713,7 +706,7 @@ class Block:
         back.
         """
         if self.counts is not None:
-            self.services.statements.count_abort(self.counts, self.abort_cause or AbortCause.ROLLBACK)
+            self.services.statements.count_abort(self.counts, self.state.abort_cause or AbortCause.ROLLBACK)
             self.counts = None
         self.state.end()
         self.open_objects = NONE_OPEN
@@ -775,14 +768,14 @@ class Block:
                 self._commit_statistics()
             self.count_commit()
         except OutcomeUnknownError as error:
-            self.note_error(error)
+            self.state.note_error(error)
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
             if self.lease is not None:
                 self.lease.note_use(self.lease.not_after)  # it may still commit, up to the lease's end (D4)
             raise
         except (Exception, asyncio.CancelledError) as error:
-            self.note_error(error)
+            self.state.note_error(error)
             if self.txn is not None:
                 await self.txn.rollback()  # a failure before the commit itself leaves locks behind
             raise
@@ -921,7 +914,6 @@ class Block:
             self.pending_notifies.back_to(savepoint.pending_notifies)
         self.writes_refused = savepoint.writes_refused
         self.state.recover()
-        self.abort_cause = None
         return savepoint
 
     def set_catalog(self, catalog: Catalog) -> None:

@@ -6,6 +6,7 @@ import enum
 from typing import Final
 
 from txndb.errors import InternalError
+from txndb.sql.session.abort_causes import AbortCause, abort_cause
 
 
 class BlockPhase(enum.StrEnum):
@@ -36,12 +37,14 @@ TRANSITIONS: Final = {
 class BlockState:
     """The phase of a transaction block. Every statement reads the two flags, which follow from the phase."""
 
-    __slots__ = ("_before_failure", "has_failed", "has_only_read", "phase")
+    __slots__ = ("_before_failure", "abort_cause", "has_failed", "has_only_read", "phase")
 
     def __init__(self, *, may_yield: bool) -> None:
         self.phase = self._before_failure = BlockPhase.READING if may_yield else BlockPhase.ACTIVE
         self.has_failed = False
         self.has_only_read = may_yield
+        self.abort_cause: AbortCause | None = None
+        """The cause of the error from which the transaction has not recovered, if any."""
 
     @property
     def is_aborted(self) -> bool:
@@ -49,6 +52,10 @@ class BlockState:
 
     def begin_writing(self) -> None:
         self._enter(BlockPhase.ACTIVE)
+
+    def note_error(self, error: BaseException) -> None:
+        """Record an error for the count of aborts. Only the first counts, because later ones follow from it."""
+        self.abort_cause = self.abort_cause or abort_cause(error)
 
     def fail(self, *, may_recover: bool) -> None:
         """Record an error. `may_recover` means that a savepoint could undo its cause."""
@@ -60,6 +67,7 @@ class BlockState:
 
     def recover(self) -> None:
         """Record a rollback to a savepoint."""
+        self.abort_cause = None
         if self.has_failed:
             self._enter(self._before_failure)
 

@@ -220,7 +220,7 @@ class Execution:
                 await block.end_snapshot()
         except (Exception, asyncio.CancelledError) as error:
             if self._ends_block:
-                block.note_error(error)
+                block.state.note_error(error)
             raise
         finally:
             if self._ends_block:

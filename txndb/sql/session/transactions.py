@@ -294,7 +294,7 @@ class Transactions:
     def note_error(self, error: TxndbError) -> None:
         """Record why the transaction is about to be ended from outside, for the count of aborts."""
         if (block := self.latest) is not None:
-            block.note_error(error)
+            block.state.note_error(error)
 
     async def failed(self, error: TxndbError) -> TxndbError:
         """Mark the current transaction, if any, as failed, and return the error to send to the client.
@@ -317,7 +317,7 @@ class Transactions:
         if block is None:
             return
         self.context.identity.redact_error(error)  # before SET LOCAL ROLE ends
-        block.note_error(error)
+        block.state.note_error(error)
         is_conflict = isinstance(error, RetryError)
         if is_conflict or (
             isinstance(error, OverloadedError) and block.txn is not None and block.txn.is_retry
@@ -449,13 +449,13 @@ class Transactions:
             self.context.identity.redact_error(error)
             try:
                 reported = await block.error_to_report(error)
-                block.note_error(reported)
+                block.state.note_error(reported)
             finally:
                 self._restore_settings(block)
                 await block.rollback()
             raise reported from None
         except BaseException as error:
-            block.note_error(error)
+            block.state.note_error(error)
             self._restore_settings(block)
             await block.rollback()
             raise

@@ -97,7 +97,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         return Result("COPY", copy=copy)
     except BaseException as error:
         if owns_block:
-            used.note_error(error)
+            used.state.note_error(error)
             await used.rollback()
         raise
 
@@ -162,7 +162,7 @@ class CopyFrom:
         except BaseException as error:
             self._stop_sending()
             if self.owns_block:
-                self.block.note_error(error)
+                self.block.state.note_error(error)
                 await self.block.rollback()  # after a cancel or timeout, no other code rolls it back
             raise
 
@@ -266,7 +266,7 @@ class CopyFrom:
         if self.owns_block:
             try:
                 found = await self.block.error_to_report(error)
-                self.block.note_error(found)
+                self.block.state.note_error(found)
             finally:
                 await self.block.rollback()
             if found is not error and isinstance(found, RetryError):
