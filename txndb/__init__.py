@@ -30,6 +30,7 @@ __all__ = [
     "STRING",
     "Binary",
     "Connection",
+    "ConnectionWarning",
     "Cursor",
     "DataError",
     "DatabaseError",

@@ -183,7 +183,7 @@ def test_parse_target_accepts_paths_and_urls_and_rejects_invalid_urls() -> None:
         *(
             "txndb://h/d?sslnegotiation=direct",
             "txndb://h/d?connect_timeout=soon",
-            "txndb://h/d?connect_timeout=-1",
+            "txndb://h/d?connect_timeout=1.5",
         ),
     ):
         with pytest.raises(driver.InterfaceError):

@@ -26,6 +26,7 @@ PIECES = st.sampled_from(
 URLS = st.lists(PIECES | st.text(max_size=4), max_size=12).map("".join)
 
 
+@pytest.mark.filterwarnings("ignore::txndb.ConnectionWarning")
 @budget(300)
 @given(URLS)
 @example("txndb://h:1/d?connect_timeout=soon")

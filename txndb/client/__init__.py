@@ -9,6 +9,7 @@ from __future__ import annotations
 from txndb.client.connection import Connection, connect
 from txndb.client.cursor import Cursor
 from txndb.client.errors import (
+    ConnectionWarning,
     DatabaseError,
     DataError,
     Error,
@@ -50,6 +51,7 @@ __all__ = [
     "STRING",
     "Binary",
     "Connection",
+    "ConnectionWarning",
     "Cursor",
     "DataError",
     "DatabaseError",

@@ -77,6 +77,11 @@ class ConnectionState:
         return self.status != "I"
 
     @property
+    def stored_password(self) -> str:
+        """The password from PGPASSWORD or the password file with which this connection has logged in, or ""."""
+        return self._session.wire.stored_password
+
+    @property
     def where(self) -> str:
         """The current server, as user@host:port/database or user@embedded/database."""
         return self._session.dialer.where

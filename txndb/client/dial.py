@@ -12,9 +12,12 @@ import ssl
 from contextlib import ExitStack
 from typing import Final, Protocol
 
-from txndb.client.errors import Error, OperationalError, lost
+from txndb.client.errors import Error, InterfaceError, OperationalError, from_fields, lost
+from txndb.client.passwords import Login
+from txndb.client.stored_passwords import StoredPassword, find_password
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
+from txndb.client.variables import Protection
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors.sqlstate import SqlState
@@ -57,7 +60,7 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
 
 def _open_transport(index: int, target: Target, encrypted: bool, node: int) -> Transport:
     host = target.hosts[index][0]
-    name = (target.names and target.names[index]) or host
+    name = target.host_name(index)
     with ExitStack() as on_failure:
         sock = on_failure.enter_context(open_socket(target.hosts[index], target))
         tunnel = negotiate(sock, target.tls, name, node) if encrypted and not host.startswith("/") else None
@@ -72,6 +75,39 @@ def _tune(sock: socket.socket, target: Target) -> None:
         silence.keep_probing(sock, unanswered_max=3)
     for option, value in target.tcp_options:
         platform.set_tcp_option(sock, option, value)
+
+
+async def _authenticate(wire: Wire, target: Target, index: int, settings: dict[str, str]) -> Login:
+    """Start a session on the host at `index`, with a stored password if one is needed and the target has none."""
+    stored = StoredPassword()
+
+    def look_up() -> str:
+        nonlocal stored
+        stored = find_password(target, index)
+        try:
+            stored.password.encode()
+        except UnicodeError:
+            raise InterfaceError(
+                f"the password from {stored.source} is not valid UTF-8", sqlstate=SqlState.INVALID_PASSWORD
+            ) from None
+        return stored.password
+
+    try:
+        login = await wire.start(
+            target.user,
+            target.password,
+            {"database": target.database, **settings},
+            target.tls.channel_binding,
+            require_auth=target.require_auth,
+            find_password=look_up,
+        )
+    except OperationalError as error:
+        if stored.password and error.sqlstate == SqlState.INVALID_PASSWORD:
+            message = f"{error.message} (the password came from {stored.source})"
+            raise from_fields(error.fields | {"M": message}) from None
+        raise
+    wire.stored_password = stored.password
+    return login
 
 
 class Dialer(Protocol):
@@ -159,14 +195,20 @@ class TcpDialer:
             waiter,
             tunnel=transport.tunnel,
         )
-        parameters = {"database": target.database, **settings}
-        await wire.start(target.user, target.password, parameters, target.tls.channel_binding)
+        login = await _authenticate(wire, target, index, settings)
         if not meets_session_attrs(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",
                 SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
             )
+        session = transport.tunnel.session if transport.tunnel else None
+        protection = Protection(target.tls, session, login, is_unix_socket=host[0].startswith("/"))
+        try:
+            protection.warn_of_unmet(target.unenforced, f"{host[0]}:{host[1]}")
+        except BaseException:  # The program may have turned warnings into errors.
+            wire.close()
+            raise
         transport.sock.settimeout(None)
         return wire
 

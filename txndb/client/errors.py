@@ -4,10 +4,19 @@ server's ErrorResponse.
 
 from __future__ import annotations
 
+import warnings
 from typing import Final
 
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
+
+
+class ConnectionWarning(UserWarning):
+    """The category of Python warnings about a connection setting that has no effect."""
+
+
+def warn(message: str) -> None:
+    warnings.warn(message, ConnectionWarning, stacklevel=2)
 
 
 class Warning(Exception):

@@ -6,11 +6,12 @@ that is not listed here is sent to the server as a session setting.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
-from txndb.client.errors import InterfaceError
+from txndb.client.errors import InterfaceError, warn
 from txndb.host.platform import KEEPALIVE_IDLE
-from txndb.text.connection_strings import CHOICES, TLS_TEXT_KEYWORDS
+from txndb.text.connection_strings import CHOICES, TLS_TEXT_KEYWORDS, Url, allowed_auth_methods
 
 TCP_OPTIONS: Final = {
     "keepalives_idle": KEEPALIVE_IDLE,
@@ -20,13 +21,16 @@ TCP_OPTIONS: Final = {
 }
 _NUMBERS: Final = ("connect_timeout", "keepalives", *TCP_OPTIONS)
 _DIGITS_MAX: Final = 9
+_NUMBER: Final = re.compile(rf" *[+-]?\d{{1,{_DIGITS_MAX}}} *")
 _TEXTS: Final = (
     *("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name"),
+    *("passfile", "require_auth"),
     *TLS_TEXT_KEYWORDS,
 )
 _CHOICES: Final = {
     **CHOICES,
     "load_balance_hosts": ("disable", "random"),
+    "libpq_env": ("0", "1"),
     "requiressl": ("0", "1"),
     "ssl": ("false", "true"),
     "gssencmode": ("disable", "prefer"),
@@ -35,14 +39,25 @@ _CHOICES: Final = {
 }
 _WITHOUT_EFFECT: Final = ("sslcompression", "sslkeylogfile", "krbsrvname", "gsslib", "gssdelegation")
 _REFUSED: Final = (
-    *("service", "passfile", "requirepeer", "require_auth", "scram_client_key", "scram_server_key"),
+    *("service", "requirepeer", "scram_client_key", "scram_server_key"),
     *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
 )
 KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
 
 
-def check_parameter(name: str, value: str) -> None:
-    """Raise `InterfaceError` if a parameter is invalid or asks for something that the driver does not support."""
+def read_parameters(url: Url) -> dict[str, str]:
+    """Return the connection parameters that have a value. Warn where libpq would refuse one for lacking it."""
+    for name, value in url.pairs:
+        if not value and (name in _CHOICES or (name in KEYWORDS and name in url.bare_names)):
+            warn(f"the connection parameter {name} is ignored, because it has no value")
+    given = {name: value for name, value in url.pairs if name in KEYWORDS and value}
+    return {name: read_parameter(name, value) for name, value in given.items()}
+
+
+def read_parameter(name: str, value: str) -> str:
+    """Return a value in its standard spelling. Raise `InterfaceError` if it is invalid or not supported."""
+    if name in ("ssl_min_protocol_version", "ssl_max_protocol_version"):
+        value = value.lower().replace("tls", "TLS")
     if name in _REFUSED:
         raise InterfaceError(f"the connection parameter {name} is not supported")
     if "=" in value and name in (*_CHOICES, *_NUMBERS, "host", "hostaddr", "port"):
@@ -50,5 +65,11 @@ def check_parameter(name: str, value: str) -> None:
         raise InterfaceError(f"the value of {name} is missing, or is not separated from the next parameter")
     if name in _CHOICES and value not in _CHOICES[name]:
         raise InterfaceError(f"{name}={value} is not supported: use {' or '.join(_CHOICES[name])}")
-    if name in _NUMBERS and not (value.isdecimal() and len(value) <= _DIGITS_MAX):
+    if name in _NUMBERS and not _NUMBER.fullmatch(value):
         raise InterfaceError(f"{name}={value} is not a whole number of at most {_DIGITS_MAX} digits")
+    if name == "require_auth":
+        try:
+            allowed_auth_methods(value)
+        except ValueError as error:
+            raise InterfaceError(str(error)) from None
+    return value

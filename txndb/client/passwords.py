@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -31,7 +31,14 @@ class Login:
     """A `PasswordExchange` that raises the driver's exceptions."""
 
     def __init__(
-        self, user: str, password: str, end_point: bytes | None = None, binding: str = "prefer"
+        self,
+        user: str,
+        password: str,
+        end_point: bytes | None = None,
+        binding: str = "prefer",
+        *,
+        require_auth: str = "",
+        find_password: Callable[[], str] | None = None,
     ) -> None:
         self._exchange = PasswordExchange(
             user,
@@ -40,7 +47,17 @@ class Login:
             binding,
             nonce=secrets.token_bytes(NONCE_BYTES),
             iterations_max=ITERATIONS_MAX,
+            require_auth=require_auth,
+            find_password=find_password,
         )
+
+    @property
+    def method(self) -> str:
+        return self._exchange.method
+
+    @property
+    def is_bound(self) -> bool:
+        return self._exchange.is_bound
 
     def answer(self, code: int, data: bytes) -> bytes | None:
         with _raising_driver_errors():

@@ -130,7 +130,12 @@ async def open_advertised(
         return None
     name = dict(zip(target.hosts, target.names, strict=False)).get(address, "")
     timeout_s = min(target.connect_timeout_s or CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S)
-    dialer = TcpDialer(replace(target, hosts=(address,), names=(name,), connect_timeout_s=timeout_s))
+    given_hosts = tuple(map(target.passfile_host, range(len(target.hosts))))
+    dialer = TcpDialer(
+        replace(
+            target, hosts=(address,), names=(name,), connect_timeout_s=timeout_s, advertised_by=given_hosts
+        )
+    )
     try:
         wire = await dialer.open(settings, waiter)
     except Error:

@@ -11,8 +11,9 @@ from uuid import UUID
 import msgspec
 
 from txndb.client.errors import InterfaceError
-from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, check_parameter
+from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, read_parameters
 from txndb.client.tls_options import TlsOptions
+from txndb.client.variables import Variable, read_variables
 from txndb.text.connection_strings import (
     PORT_MAX,
     POSTGRES_PORT,
@@ -24,6 +25,7 @@ from txndb.text.connection_strings import (
     parse_url,
 )
 
+DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = TXNDB_PORT
 DEFAULT_USER: Final = "root"
 DEFAULT_DATABASE: Final = "defaultdb"
@@ -80,11 +82,28 @@ class Target(msgspec.Struct, frozen=True):
     """The memory budget of an embedded node, such as "512MB"."""
     route: Route | None = None
     """The key whose leaseholder is preferred to `hosts`."""
+    require_auth: str = ""
+    passfile: str = ""
+    omits_host: bool = False
+    """Whether `DEFAULT_HOST` stands for a host that the connection string leaves out."""
+    advertised_by: tuple[tuple[str, int], ...] = ()
+    """If `hosts` is an address that a cluster advertises, the hosts under which the password file lists the cluster."""
+    unenforced: tuple[Variable, ...] = ()
+    """The environment variables that cause a warning if a connection does not meet them."""
 
     @property
     def embedded(self) -> bool:
         """Whether the database runs in this process."""
         return not self.hosts
+
+    def host_name(self, index: int) -> str:
+        """Return the name of a host, or its address if it has no name."""
+        return (self.names and self.names[index]) or self.hosts[index][0]
+
+    def passfile_host(self, index: int) -> tuple[str, int]:
+        """Return the name and the port under which the password file lists a host."""
+        name = self.host_name(index)
+        return "localhost" if self.omits_host and name == DEFAULT_HOST else name, self.hosts[index][1]
 
     def with_login(self, database: str, user: str) -> Target:
         """Return this target with another database or user. An empty argument leaves its field unchanged."""
@@ -197,26 +216,31 @@ def _parse_url(text: str) -> Target:
 
 
 def _cluster_target(url: Url) -> Target:
-    given = {name: value for name, value in url.pairs if name in KEYWORDS and value}
-    for name, value in given.items():
-        check_parameter(name, value)
+    given = read_parameters(url)
+    hosts = _hosts(url, given)
+    enforced, unenforced = read_variables(given, has_unix_socket=any(host[:1] == "/" for host, _ in hosts))
+    given |= enforced
     settings = [pair for pair in url.pairs if pair[0] not in KEYWORDS]
     if fallback := given.get("fallback_application_name"):
         settings.insert(0, ("application_name", fallback))
     tcp_options = {option: int(given.get(name, 0)) for name, option in TCP_OPTIONS.items()}
     return Target(
-        hosts=_hosts(url, given),
+        hosts=tuple((host or DEFAULT_HOST, port) for host, port in hosts),
         user=given.get("user", DEFAULT_USER),
         password=given.get("password", ""),
         database=given.get("dbname", DEFAULT_DATABASE),
         settings=tuple(settings),
-        connect_timeout_s=float(given.get("connect_timeout", CONNECT_TIMEOUT_S)) or None,
+        connect_timeout_s=max(0.0, float(given.get("connect_timeout", CONNECT_TIMEOUT_S))) or None,
         session_attrs=given.get("target_session_attrs", "any"),
         shuffled=given.get("load_balance_hosts") == "random",
         keepalives=int(given.get("keepalives", 1)) != 0,
-        tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
+        tcp_options=tuple(pair for pair in tcp_options.items() if pair[1] > 0),
         tls=TlsOptions.of(given),
         names=_names(url, given),
+        require_auth=given.get("require_auth", ""),
+        passfile=given.get("passfile", ""),
+        omits_host=not all(host for host, _ in hosts),
+        unenforced=unenforced,
     )
 
 
@@ -234,9 +258,7 @@ def _hosts(url: Url, given: dict[str, str]) -> tuple[tuple[str, int], ...]:
     for port in ports:
         if port and not (port.isdecimal() and 0 < int(port) <= PORT_MAX):
             raise InterfaceError(f"{port!r} is not a port")
-    return tuple(
-        (host or "127.0.0.1", int(port or url.default_port)) for host, port in zip(hosts, ports, strict=True)
-    )
+    return tuple((host, int(port or url.default_port)) for host, port in zip(hosts, ports, strict=True))
 
 
 def _names(url: Url, given: dict[str, str]) -> tuple[str, ...]:

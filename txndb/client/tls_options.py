@@ -15,6 +15,12 @@ from txndb.tls.client import ClientTls
 from txndb.tls.text import FileError, stamp
 from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 
+DEFAULT_FILES: Final = {
+    "sslrootcert": "root.crt",
+    "sslcrl": "root.crl",
+    "sslcert": "postgresql.crt",
+    "sslkey": "postgresql.key",
+}
 _ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True, False)}
 
 
@@ -48,12 +54,7 @@ class TlsOptions(ClientTls, frozen=True):
 
         The handshake names the wanted `node`, if any, because a supervisor cannot read the encrypted startup message.
         """
-        files = (
-            (self.sslrootcert, "root.crt"),
-            (self.sslcrl, "root.crl"),
-            (self.sslcert, "postgresql.crt"),
-            (self.sslkey, "postgresql.key"),
-        )
+        files = [(getattr(self, keyword), name) for keyword, name in DEFAULT_FILES.items()]
         try:
             stamps = tuple(stamp(path) for file in files if (path := self.find_file(*file)))
             context = _new_context(self, node) if self.sslcrldir else _cached_context(self, node, stamps)

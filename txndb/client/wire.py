@@ -89,6 +89,8 @@ class Wire:
         self._parser = backend.BackendParser()
         self._pending: deque[ServerMessage] = deque()
         self.parameters: dict[str, str] = {}
+        self.stored_password = ""
+        """The password from PGPASSWORD or the password file, if the login has used one."""
         self.status = "I"
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
@@ -108,13 +110,27 @@ class Wire:
         return self._sock is None
 
     async def start(
-        self, user: str, password: str, parameters: dict[str, str], binding: str = "prefer"
-    ) -> None:
+        self,
+        user: str,
+        password: str,
+        parameters: dict[str, str],
+        binding: str = "prefer",
+        *,
+        require_auth: str = "",
+        find_password: Callable[[], str] | None = None,
+    ) -> Login:
         """Send the startup message, authenticate, and read up to the first ReadyForQuery. If the server refuses the
-        login, close the connection and raise the server's error. `binding` is libpq's `channel_binding`.
+        login, close the connection and raise the server's error. `PasswordExchange` describes the arguments.
         """
         await self._send(frontend.startup({"user": user, **parameters}))
-        login = Login(user, password, self._transport.end_point(), binding)
+        login = Login(
+            user,
+            password,
+            self._transport.end_point(),
+            binding,
+            require_auth=require_auth,
+            find_password=find_password,
+        )
         try:
             while True:
                 message = await self._next_message()
@@ -124,7 +140,7 @@ class Wire:
                 elif isinstance(message, backend.ReadyForQuery):
                     login.must_be_complete()
                     self.status = message.status
-                    return
+                    return login
                 elif isinstance(message, backend.ErrorResponse):
                     raise from_fields(message.fields)
                 else:

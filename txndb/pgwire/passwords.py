@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import hmac
 from base64 import b64decode, b64encode
+from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.text.connection_strings import allowed_auth_methods
 from txndb.text.saslprep import saslprep
 
 NONCE_BYTES: Final = 18
@@ -16,9 +18,19 @@ NONCE_BYTES: Final = 18
 _OK: Final = 0
 _CLEAR: Final = 3
 _MD5: Final = 5
+_GSS: Final = 7
+_SSPI: Final = 9
 _SASL: Final = 10
 _SASL_CONTINUE: Final = 11
 _SASL_FINAL: Final = 12
+_METHODS: Final = {
+    _CLEAR: "password",
+    _MD5: "md5",
+    _GSS: "gss",
+    _SSPI: "sspi",
+    _SASL: "scram-sha-256",
+    _SASL_CONTINUE: "scram-sha-256",
+}
 
 
 def _unbound() -> SqlError:
@@ -32,7 +44,9 @@ class PasswordExchange:
     """The client's side of one password authentication exchange.
 
     `end_point` is the TLS connection's tls-server-end-point data for SCRAM channel binding, and `binding` is the value
-    of the connection parameter `channel_binding`. `nonce` must be `NONCE_BYTES` random bytes.
+    of the connection parameter `channel_binding`. `nonce` must be `NONCE_BYTES` random bytes. A request that
+    the parameter `require_auth` does not allow gets no reply. If `password` is empty, `find_password` is called when
+    the server asks for one.
     """
 
     def __init__(
@@ -44,7 +58,13 @@ class PasswordExchange:
         *,
         nonce: bytes,
         iterations_max: int,
+        require_auth: str = "",
+        find_password: Callable[[], str] | None = None,
     ) -> None:
+        self.method = "none"
+        """The method that the client has completed, by its name in `require_auth`."""
+        self._require_auth = require_auth
+        self._find_password = find_password
         self._end_point = None if binding == "disable" else end_point
         self._must_bind = binding == "require"
         self._binding = b""
@@ -57,15 +77,24 @@ class PasswordExchange:
         self._server_signature = b""
         """The signature that the server must send to prove that it knows the password too."""
 
+    @property
+    def is_bound(self) -> bool:
+        """Whether SCRAM was completed with channel binding."""
+        return self._confirmed and self._binding.startswith(b"p=")
+
     def answer(self, code: int, data: bytes) -> bytes | None:
         """Handle the server's Authentication message. Return the body of the reply, or None if no reply is due."""
         if code == _SASL_FINAL:
             self._confirmed = bool(self._server_signature) and hmac.compare_digest(
                 data, self._server_signature
             )
+            if self._confirmed:
+                self.method = _METHODS[_SASL]
         if code in (_OK, _SASL_FINAL):
             self.must_be_complete()
             return None
+        if code in _METHODS:
+            self._must_allow(_METHODS[code])
         if self._must_bind and code != _SASL and not (code == _SASL_CONTINUE and self._binding):
             raise _unbound()
         if code not in (_CLEAR, _MD5, _SASL, _SASL_CONTINUE):
@@ -73,8 +102,12 @@ class PasswordExchange:
                 SqlState.FEATURE_NOT_SUPPORTED,
                 f"the server asks for authentication method {code}, which txndb does not support",
             )
+        if not self._password and self._find_password is not None:
+            self._password = self._find_password()
         if not self._password:
             raise sql_error(SqlState.INVALID_PASSWORD, "the server asks for a password and none was given")
+        if code in (_CLEAR, _MD5):
+            self.method = _METHODS[code]
         if code == _CLEAR:
             return self._password.encode() + b"\0"
         if code == _MD5:
@@ -91,7 +124,8 @@ class PasswordExchange:
 
     def must_be_complete(self) -> None:
         """Raise `SqlError` if SCRAM was started or channel binding is required, but the server has not proved
-        that it knows the password. Call this when the server accepts the login.
+        that it knows the password, or if it has skipped an authentication that `require_auth` demands. Call this when
+        the server accepts the login.
         """
         if self._binding and not self._confirmed:
             raise sql_error(
@@ -100,6 +134,17 @@ class PasswordExchange:
             )
         if self._must_bind and not self._confirmed:
             raise _unbound()
+        self._must_allow(self.method)
+
+    def _must_allow(self, method: str) -> None:
+        if method not in allowed_auth_methods(self._require_auth):
+            reason = (
+                "did not complete authentication" if method == "none" else f"asks for the method {method}"
+            )
+            raise sql_error(
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                f"require_auth={self._require_auth}, but the server {reason}",
+            )
 
     def _begin(self, offered: list[bytes]) -> bytes:
         if self._end_point and b"SCRAM-SHA-256-PLUS" in offered:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Final
 
 import click
@@ -29,6 +30,12 @@ _COMMANDS: Final[Commands] = {
     ),
     "check": ("txndb.checkers.cli", "check", "Check a recorded history of operations."),
 }
+_CLIENTS: Final = ("sql", "backup", "migrate", "node", "bench")
+
+
+def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
+    """Print a warning of the driver without its position in the source code."""
+    click.echo(f"WARNING:  {message}", err=True)
 
 
 class _Commands(LazyGroup):
@@ -45,6 +52,10 @@ class _Commands(LazyGroup):
 def main() -> None:
     """txndb: a distributed transactional SQL database."""
     use_utf8_for_pipes()
+    context = click.get_current_context()
+    if context.invoked_subcommand in _CLIENTS:
+        context.with_resource(warnings.catch_warnings())
+        warnings.showwarning = _show_warning
 
 
 if __name__ == "__main__":

@@ -2,32 +2,34 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import sys
 from functools import partial
 
 import click
 
-from txndb.client import Connection, InterfaceError, connect
+from txndb.client import Connection, Error, OperationalError, connect
+from txndb.client.target import parse_target
 from txndb.errors.sqlstate import SqlState
 from txndb.shell.arguments import CommandError
 from txndb.shell.script import decoded
 
 
 def log_in(target: str, *, autocommit: bool = True) -> Connection:
-    """Connect to `target`. If the server asks for a password that was not given, retry with PGPASSWORD or prompt for
-    one.
-    """
+    """Connect to `target`. At a terminal, prompt for a password if none was given and no stored one is right."""
     attempt = partial(connect, target, autocommit=autocommit, application_name="txndb sql")
     try:
         return attempt()
-    except InterfaceError as error:
-        if error.sqlstate != SqlState.INVALID_PASSWORD or not (
-            os.environ.get("PGPASSWORD") or sys.stdin.isatty()
+    except Error as error:
+        if (
+            error.sqlstate != SqlState.INVALID_PASSWORD
+            or not sys.stdin.isatty()
+            or parse_target(target).password
         ):
             raise
-    return attempt(password=os.environ.get("PGPASSWORD") or _ask("Password"))
+        if isinstance(error, OperationalError):
+            click.echo(error.message, err=True)
+    return attempt(password=_ask("Password"))
 
 
 def _ask(what: str) -> str:

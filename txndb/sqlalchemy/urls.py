@@ -11,9 +11,12 @@ from urllib.parse import urlencode
 
 from sqlalchemy.engine import URL
 
+from txndb.client.keywords import KEYWORDS
 from txndb.client.tls_options import TlsOptions
 
 _OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *TlsOptions.__struct_fields__)
+"""The connection parameters that any URL may have. An embedded database does not need them."""
+_OF_CLUSTERS: Final = tuple(sorted(KEYWORDS - {"host", "port", "dbname", "user", "password"}))
 
 
 def arguments_of(url: URL) -> dict[str, Any]:
@@ -23,9 +26,10 @@ def arguments_of(url: URL) -> dict[str, Any]:
     query = dict(url.normalized_query)
     hosts = [_with_port(host, url.port) for host in url.host.split(",")] if url.host else []
     hosts += query.pop("host", ())
-    dialing = {name: query.pop(name)[-1] for name in _OF_DIALING if name in query}
-    database = query.pop("database", (None,))[-1]
     remote = bool(hosts or url.port)
+    keywords = _OF_CLUSTERS if remote else _OF_DIALING
+    dialing = {name: query.pop(name)[-1] for name in keywords if name in query}
+    database = query.pop("database", (None,))[-1]
     authority = ",".join(hosts) or f":{url.port}"
     return {
         "target": f"txndb://{authority}?{urlencode(dialing)}" if remote else url.database or None,

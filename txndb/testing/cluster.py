@@ -107,7 +107,7 @@ class RealCluster:
         """
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         hosts = ",".join(f"{HOST}:{self._sql_ports[n - 1]}" for n in order)
-        url = f"txndb://root@{hosts}/defaultdb"
+        url = f"txndb://root@{hosts}/defaultdb?libpq_env=0"
         self._connections.append(connect(url, paramstyle=paramstyle, autocommit=autocommit))
         return self._connections[-1]
 

@@ -31,6 +31,7 @@ CHOICES: Final = {
 }
 """The supported values of the keywords that both the driver and subscriptions know."""
 TLS_TEXT_KEYWORDS: Final = ("sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir")
+AUTH_METHODS: Final = ("password", "md5", "gss", "sspi", "scram-sha-256", "oauth", "none")
 SESSION_ATTRS_PARAMETERS: Final = ("default_transaction_read_only", "in_hot_standby")
 """The server parameters on which `target_session_attrs` depends."""
 
@@ -60,6 +61,8 @@ class Url(NamedTuple):
     pairs: list[tuple[str, str]]
     """The other (keyword, value) pairs: the database, the user and the password, followed by the parameters."""
     default_port: int
+    bare_names: tuple[str, ...] = ()
+    """The parameters that have no "=". They are also in `pairs`, with empty values."""
 
 
 def parse_keyword_string(text: str) -> list[tuple[str, str]]:
@@ -103,7 +106,8 @@ def parse_url(text: str, dialect: UrlDialect) -> Url:
     pairs = [("dbname", unquote(database)), ("user", unquote(user)), ("password", unquote(password))]
     pairs += [_parse_parameter(parameter, dialect) for parameter in query.split("&") if parameter]
     hosts = [_parse_host(part, dialect) for part in host_list.split(",")]
-    return Url(hosts, pairs, TXNDB_PORT if scheme == "txndb" else POSTGRES_PORT)
+    bare_names = tuple(unquote(part) for part in query.split("&") if part and "=" not in part)
+    return Url(hosts, pairs, TXNDB_PORT if scheme == "txndb" else POSTGRES_PORT, bare_names)
 
 
 def _with_escaped_login(rest: str, dialect: UrlDialect) -> str:
@@ -144,6 +148,22 @@ def _parse_host(part: str, dialect: UrlDialect) -> tuple[str, str]:
     if dialect is UrlDialect.LIBPQ:
         return unquote(host), unquote(port.removeprefix(":"))
     return unquote(host), port.removeprefix(":") if is_bracketed else port
+
+
+def allowed_auth_methods(require_auth: str) -> tuple[str, ...]:
+    """Return the `AUTH_METHODS` that a value of `require_auth` allows. An empty value allows all."""
+    if not require_auth:
+        return AUTH_METHODS
+    parts = require_auth.split(",")
+    is_negated = require_auth.startswith("!")
+    methods = [part.removeprefix("!") for part in parts]
+    if any(method not in AUTH_METHODS for method in methods):
+        raise ValueError(f"require_auth must be a list of the methods {', '.join(AUTH_METHODS)}")
+    if any(part.startswith("!") != is_negated for part in parts):
+        raise ValueError("require_auth cannot mix negated methods with others")
+    if len(set(methods)) < len(methods):
+        raise ValueError("require_auth names a method more than once")
+    return tuple(method for method in AUTH_METHODS if (method in methods) != is_negated)
 
 
 def meets_session_attrs(wanted: str, reported: Mapping[str, str]) -> bool:

@@ -353,7 +353,7 @@ class Demo:
 
 async def connect(node: LocalNode) -> Connection:
     """Connect to one node."""
-    return await aio.connect(node.url_with(connect_timeout="5"), autocommit=True)
+    return await aio.connect(node.url_with(connect_timeout="5", libpq_env="0"), autocommit=True)
 
 
 async def scalar(conn: Connection, query: str) -> int:

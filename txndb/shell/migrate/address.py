@@ -7,6 +7,7 @@ from msgspec.structs import asdict
 from txndb.client import InterfaceError
 from txndb.client.target import Target, parse_target
 from txndb.client.tls_options import TlsOptions
+from txndb.client.variables import VariableError
 from txndb.shell.migrate.errors import MigrationError
 from txndb.text.connection_strings import format_keyword_string, without_secrets
 
@@ -15,6 +16,8 @@ def parse_url(url: str, what: str) -> Target:
     """Parse a URL. The error quotes no part of it, because any part of a malformed URL may be the password."""
     try:
         address = parse_target(url)
+    except VariableError as error:
+        raise MigrationError(error.message, "Correct or unset the variable.") from None
     except InterfaceError:
         address = Target()
     if address.embedded or not url.partition("://")[0].isalpha():
@@ -35,6 +38,7 @@ def connection_string(address: Target, *, with_secrets: bool) -> str:
         "user": address.user,
         "dbname": address.database,
         "password": address.password,
+        "require_auth": address.require_auth,
         "target_session_attrs": "" if address.session_attrs == "any" else address.session_attrs,
         **{name: value for name, value in asdict(address.tls).items() if value != defaults[name]},
     }

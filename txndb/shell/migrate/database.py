@@ -12,8 +12,9 @@ from typing import Final, NamedTuple
 import click
 from msgspec.structs import replace
 
-from txndb.client import Connection, Error, InterfaceError, OperationalError, connect
+from txndb.client import Connection, Error, OperationalError, connect
 from txndb.client.results import Row
+from txndb.client.stored_passwords import find_in_file
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.shell.migrate.address import connection_string, parse_url
@@ -113,10 +114,15 @@ class Database:
 
     def _log_in(self) -> Connection:
         try:
-            return self._connect(_SETTINGS)
-        except InterfaceError as error:
-            if error.sqlstate != SqlState.INVALID_PASSWORD or not sys.stdin.isatty():
+            connection = self._connect(_SETTINGS)
+        except Error as error:
+            # A stored password that is refused may be meant for the other database.
+            if error.sqlstate != SqlState.INVALID_PASSWORD or self.address.password or not sys.stdin.isatty():
                 raise
+        else:
+            # The other server's subscription needs the password too, and cannot look it up.
+            self.address = replace(self.address, password=self.address.password or connection.stored_password)
+            return connection
         password = click.prompt(f"Password for the {self.side}", hide_input=True, err=True)
         self.address = replace(self.address, password=password)
         return self._connect(_SETTINGS)
@@ -158,6 +164,8 @@ class Database:
 
     def connection_string_for_peer(self) -> str:
         address = self._address_for_peer or self.address
+        if not address.password and address.passfile:
+            address = replace(address, password=find_in_file(address, 0).password)
         if not address.password and address.user == self.address.user:
             address = replace(address, password=self.address.password)
         return connection_string(address, with_secrets=True)

@@ -212,6 +212,8 @@ class Migration:
             advice = (
                 f"If the {self.target.side}'s server needs another URL for the {side}, give --{side}-address."
             )
+            if not self.source.address.password:
+                advice += f" If it needs a password, set TXNDB_{side.upper()}_PASSWORD."
             raise MigrationError(str(error), advice, next_step) from None
 
     def stop(self) -> None:

@@ -19,6 +19,7 @@ from txndb.text.connection_strings import (
     SECRET_KEYWORDS,
     TLS_TEXT_KEYWORDS,
     UrlDialect,
+    allowed_auth_methods,
     format_keyword_string,
     parse_keyword_string,
     parse_url,
@@ -38,6 +39,7 @@ _KEYWORDS: Final = (
         "connect_timeout",
         "application_name",
         "options",
+        "require_auth",
     ),
     *TLS_TEXT_KEYWORDS,
     *CHOICES,
@@ -134,6 +136,10 @@ def _check(values: Mapping[str, str]) -> None:
             raise _invalid(f"{name} must be one of {', '.join(CHOICES[name])}")
         if "\0" in value:
             raise _invalid(f"{name} contains a zero byte")
+    try:
+        allowed_auth_methods(values.get("require_auth", ""))
+    except ValueError as error:
+        raise _invalid(str(error)) from None
     if "user" not in values:
         raise _invalid("it must name a user")
     if values.get("sslrootcert") == "system" and values.get("sslmode") != "verify-full":

@@ -1,0 +1,281 @@
+"""The driver and the commands respect libpq's variables, password file and `require_auth`. Subscriptions read none of
+the server's variables or files.
+"""
+
+import asyncio
+import os
+import shutil
+from contextlib import closing, nullcontext
+from urllib.parse import quote
+
+import psycopg
+import pytest
+import sqlalchemy
+from click.testing import CliRunner
+
+import txndb
+from tests.support.client.fixtures import node_url as node_url
+from txndb import aio
+from txndb.client.passwords import Login
+from txndb.client.routing import host_and_port, open_advertised
+from txndb.client.target import parse_target
+from txndb.client.waiting import BLOCKING, finish
+from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
+from txndb.shell.cli import main
+from txndb.shell.migrate.database import Database
+from txndb.shell.passwords import log_in
+from txndb.testing.world import SimulatedCluster
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(autouse=True)
+def clean_environment(monkeypatch, tmp_path):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in [name for name in os.environ if name.startswith(("PG", "TXNDB_LIBPQ"))]:
+        monkeypatch.delenv(name)
+
+
+@pytest.fixture(scope="module")
+def url(secured):
+    """A URL without a password or TLS options, for a superuser whose password is `a:b\\c`."""
+    secured.run(r"CREATE USER filed SUPERUSER PASSWORD 'a:b\c'; CREATE PUBLICATION of_nothing")
+    return f"postgresql://filed@{secured.node.info.sql}/defaultdb"
+
+
+PASSWORD = r"a:b\c"
+ENTRY = r"*:*:*:*:a\:b\\c"
+
+
+def write_private(path, text):
+    path.write_bytes(text.encode(errors="surrogateescape"))
+    path.chmod(0o600)
+    return str(path)
+
+
+def connect_blocking(url):
+    txndb.connect(url).close()
+
+
+def connect_async(url):
+    async def scenario():
+        await (await aio.connect(url)).close()
+
+    asyncio.run(scenario())
+
+
+def connect_engine(url):
+    sqlalchemy.create_engine(
+        url.replace("postgresql", "txndb", 1), poolclass=sqlalchemy.NullPool
+    ).connect().close()
+
+
+def succeeds(driver, url):
+    try:
+        driver.connect(url).close()
+    except driver.Error:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        *("PGSSLMODE=require", "PGSSLMODE=verify-full", "PGSSLMODE=verify_ful", "PGREQUIRESSL=1"),
+        *("PGSSLROOTCERT=system", "PGCHANNELBINDING=require", "PGREQUIREAUTH=!none"),
+        *("PGGSSENCMODE=require", "PGSSLCERTMODE=require"),
+    ],
+)
+def test_unmet_variable_warns_unless_it_is_enforced_or_ignored(node_url, monkeypatch, setting):
+    name, value = setting.split("=")
+    monkeypatch.setenv(name, value)
+    with pytest.warns(txndb.ConnectionWarning, match=name):
+        connect_blocking(node_url)
+    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
+    assert not succeeds(txndb, node_url)
+    assert succeeds(txndb, f"{node_url}?libpq_env=0")
+
+
+@pytest.mark.parametrize(
+    ("setting", "query", "is_met"),
+    [
+        ("PGSSLMODE=require", "", True),
+        ("PGSSLMODE=verify-ca", "", False),
+        ("PGSSLMODE=verify-ca", "sslrootcert={ca}", True),
+        ("PGSSLMODE=verify-full", "sslrootcert={ca}", False),
+        ("PGSSLMODE=verify-full", "sslmode=require", True),
+        ("PGSSLMODE=disable", "requiressl=1&libpq_env=1", True),
+        ("PGSSLROOTCERT={ca}", "", False),
+        ("PGSSLROOTCERT={ca}", "sslmode=verify-full&libpq_env=1", True),
+        ("PGSSLCRL=revoked", "", False),
+        ("PGSSLMINPROTOCOLVERSION=tlsv1.3", "", True),
+        ("PGSSLMINPROTOCOLVERSION=TLSv1.3", "ssl_max_protocol_version=tlsv1.2", False),
+        ("PGCHANNELBINDING=require", "", True),
+        ("PGREQUIREAUTH=scram-sha-256", "", True),
+        ("PGREQUIREPEER=postgres", "libpq_env=1", True),
+    ],
+)
+def test_encrypted_connection_warns_only_of_what_it_lacks(secured, url, monkeypatch, setting, query, is_met):
+    authority = secured.certs / "ca.crt"
+    name, value = setting.format(ca=authority).split("=")
+    monkeypatch.setenv(name, value)
+    with nullcontext() if is_met else pytest.warns(txndb.ConnectionWarning, match=name):
+        txndb.connect(f"{url}?{query.format(ca=authority)}", password=PASSWORD).close()
+
+
+@pytest.mark.parametrize("connect", [connect_blocking, connect_async, connect_engine])
+def test_every_interface_has_the_settings(url, monkeypatch, tmp_path, connect):
+    url += f"?passfile={quote(write_private(tmp_path / 'file', ENTRY))}&require_auth=scram-sha-256"
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    with pytest.warns(txndb.ConnectionWarning, match="PGSSLMODE"):
+        connect(url)
+    with pytest.raises((txndb.Error, sqlalchemy.exc.DBAPIError), match="needs sslrootcert"):
+        connect(f"{url}&libpq_env=1")
+
+
+@pytest.mark.filterwarnings("default::txndb.ConnectionWarning")
+def test_shell_prints_the_warning_as_one_line(node_url):
+    arguments = ["sql", node_url, "-e", r"\echo done"]
+    result = CliRunner().invoke(main, arguments, env={"PGSSLMODE": "require"})
+    assert (result.exit_code, result.stdout) == (0, "done\n")
+    (line,) = result.stderr.splitlines()
+    assert line.startswith("WARNING:") and "PGSSLMODE" in line
+    result = CliRunner().invoke(main, arguments, env={"TXNDB_LIBPQ_ENV": "yes"})
+    assert result.exit_code == 2 and "TXNDB_LIBPQ_ENV" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "is_found"),
+    [
+        (f"# comment\n\nshort:line\n{ENTRY}:rest\r\n*:*:*:*:wrong", True),
+        (r"127.0.0.1:{port}:defaultdb:fi\led:a\:b\\c", True),
+        (f"localhost:*:*:*:x\n*:1:*:*:x\n*:*:other:*:x\n*:*:*:f*:x\n\\*:*:*:*:\udce9\n{ENTRY}\r\n", True),
+        (f"*:*:*:*:\n{ENTRY}", False),
+        (f" {ENTRY}", False),
+    ],
+    ids=["comments", "exact", "other entries", "empty password", "leading space"],
+)
+def test_password_file_is_read_as_by_libpq(url, tmp_path, text, is_found):
+    write_private(tmp_path / ".pgpass", text.format(port=parse_target(url).hosts[0][1]))
+    assert succeeds(txndb, url) == succeeds(psycopg, url) == is_found
+
+
+def test_password_file_may_have_a_byte_order_mark_and_calls_an_omitted_host_localhost(url, tmp_path):
+    write_private(tmp_path / ".pgpass", f"\ufefflocalhost{ENTRY[1:]}")
+    connect_blocking(url.replace("127.0.0.1", ""))
+
+
+def test_password_file_is_read_only_when_needed_and_must_be_private(url, node_url, tmp_path):
+    os.chmod(write_private(tmp_path / ".pgpass", ENTRY), 0o640)
+    connect_blocking(node_url)
+    with pytest.warns(txndb.ConnectionWarning, match="0600"):
+        assert not succeeds(txndb, url)
+
+
+def test_sources_of_the_password_have_libpqs_precedence(url, monkeypatch, tmp_path):
+    right = write_private(tmp_path / ".pgpass", ENTRY)
+    monkeypatch.setenv("PGPASSFILE", write_private(tmp_path / "latin", "*:*:*:*:\udce9"))
+    with pytest.raises(txndb.InterfaceError, match='latin" is not valid UTF-8'):
+        connect_blocking(url)
+    connect_blocking(f"{url}?passfile={right}")
+    monkeypatch.setenv("PGPASSWORD", "wrong")
+    with pytest.raises(txndb.OperationalError, match="came from PGPASSWORD"):
+        connect_blocking(f"{url}?passfile={right}")
+    txndb.connect(url, password=PASSWORD).close()
+
+
+def test_commands_prompt_if_the_stored_password_is_refused(url, monkeypatch, tmp_path):
+    write_private(tmp_path / ".pgpass", "*:*:*:*:wrong")
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("click.termui.hidden_prompt_func", lambda _: PASSWORD)
+    log_in(url).close()
+    Database("source", url, None).close()
+
+
+def test_advertised_address_gets_the_password_of_the_given_host(secured, url, tmp_path):
+    write_private(tmp_path / ".pgpass", f"localhost{ENTRY[1:]}")
+    url = url.replace("127.0.0.1", "")
+    settings = {NODE_SETTING: "0"}
+    with txndb.connect(url, options=settings) as conn:
+        cluster_id = conn.parameters[CLUSTER_ID_PARAMETER]
+    target = parse_target(f"{url}?host=localhost")
+    address = host_and_port(secured.node.info.sql)
+    _, wire = finish(open_advertised(target, address, cluster_id, settings, BLOCKING))
+    wire.close()
+
+
+@pytest.mark.parametrize(
+    ("methods", "users"),
+    [
+        *[(methods, ["ann"]) for methods in ("scram-sha-256", "!none", "oauth,scram-sha-256")],
+        *[(methods, ["trusted"]) for methods in ("none", "!scram-sha-256")],
+        *[(methods, ["ann", "trusted"]) for methods in ("none,scram-sha-256", "!password,!md5")],
+        *[(methods, []) for methods in ("md5,gss", "none,none", "none,!md5", "none,", "NONE")],
+    ],
+)
+def test_require_auth_admits_the_same_logins_as_libpq(secured, methods, users):
+    for driver in (txndb, psycopg) if psycopg.pq.version() >= 180000 else (txndb,):
+        urls = {user: secured.url(user, require_auth=methods) for user in ("ann", "trusted")}
+        assert [user for user in urls if succeeds(driver, urls[user])] == users
+
+
+@pytest.mark.parametrize(("code", "method"), [(3, "password"), (5, "md5")])
+def test_require_auth_withholds_the_password_from_a_weaker_method(code, method):
+    with pytest.raises(txndb.OperationalError, match=f"asks for the method {method}"):
+        Login("ann", "sesame", require_auth="scram-sha-256").answer(code, b"salt")
+    login = Login("ann", "sesame", require_auth=method)
+    assert login.answer(code, b"salt")
+    login.must_be_complete()
+
+
+def test_negative_timeout_means_none_and_a_parameter_without_a_value_warns(node_url):
+    assert parse_target(f"{node_url}?connect_timeout=-1").connect_timeout_s is None
+    connect_blocking(f"{node_url}?connect_timeout=-1&keepalives_idle=-1")
+    for parameter in ("sslmode", "sslmode=", "require_auth"):
+        with pytest.warns(txndb.ConnectionWarning, match="has no value"):
+            connect_blocking(f"{node_url}?{parameter}")
+
+
+def test_embedded_and_simulated_connections_ignore_the_variables(monkeypatch):
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    monkeypatch.setenv("PGREQUIREAUTH", "md5")
+    with SimulatedCluster(nodes=1) as world, txndb.connect() as embedded:
+        world.connect().close()
+        monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
+        world.connect().close()
+        embedded.clone().close()
+
+
+def test_subscription_ignores_the_servers_environment_and_gets_the_password_from_migrate(
+    secured, url, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    with closing(Database("source", f"{url}?require_auth=scram-sha-256", None)) as source:
+        from_migrate = source.connection_string_for_peer()
+    with closing(Database("source", url.replace("filed", "trusted"), None)) as source:
+        assert "password" not in source.connection_string_for_peer()
+    files = tmp_path / ".postgresql"
+    files.mkdir()
+    for name, default in (
+        ("other-ca.crt", "root.crt"),
+        ("carol.crt", "postgresql.crt"),
+        ("carol.key", "postgresql.key"),
+    ):
+        shutil.copy(secured.certs / name, files / default)
+    monkeypatch.setenv("PGPASSFILE", write_private(tmp_path / ".pgpass", ENTRY))
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    monkeypatch.setenv("PGREQUIREAUTH", "md5")
+    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
+    subscribe = (
+        "CREATE SUBSCRIPTION s CONNECTION $${}$$ PUBLICATION of_nothing "
+        "WITH (create_slot = false, enabled = false)"
+    )
+    with txndb.connect(autocommit=True) as embedded:  # Its node has the environment of this process.
+        for conninfo, message in (
+            (url, "none was given"),
+            (url.replace("filed", "carol"), "requires a valid client certificate"),
+            (from_migrate.replace("scram-sha-256", "none"), "require_auth=none"),
+        ):
+            with pytest.raises(txndb.Error, match=message):
+                embedded.execute(subscribe.format(conninfo))
+        embedded.execute(subscribe.format(from_migrate))
