@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -12,6 +13,8 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
+from tests.support.client.fixtures import node_url as node_url
+from tests.support.postgres.reference import empty_database
 from tests.support.postgres.server import postgres_program
 from txndb.client import Connection, connect
 from txndb.shell.commands import dispatch
@@ -61,6 +64,8 @@ def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("\\set a 1\n\\echo -n :a 'x  y'\n\\unset a\n\\echo :a", "1 x  y:a\n"),
         ("\\pset format unaligned\n\\pset null ?\n\\pset tuples_only\nSELECT 1, NULL;", "1|?\n"),
         ("\\pset format json\nSELECT '::1'::inet a, int4range(1, 2) b", '[\n  {"a":"::1","b":"[1,2)"}\n]\n'),
+        ("\\a\n\\a\n\\t\n\\f ;\nSELECT 1, 2;\n\\t off\n\\C T\nSELECT 3 n;", "1;2\nT\nn\n3\n(1 row)\n"),
+        ("\\a\n\\C T\n\\C\nSELECT 3 n;", " n\n---\n 3\n(1 row)\n"),
         ("SELECT 1 n \\watch 0 c=2", "n\n1\nn\n1\n"),
         ("SELECT 1 AS\nexit\n;\nexit\nSELECT 2;", "exit\n1\n"),
         (
@@ -175,6 +180,7 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
         ("SET CLUSTER SETTING rebalance = |", ["on", "off"]),
         ("UPDATE people SET na|", ["name"]),
         ("\\pset pager a|", ["always"]),
+        ("\\h create tr|", ["trigger"]),
         ("\\wa|", ["\\watch"]),
         ("\\c def|", ["defaultdb"]),
     ],
@@ -308,3 +314,57 @@ def test_history_file_is_readable_only_by_its_owner(tmp_path, monkeypatch, exist
     _history().store_string("SELECT 1")
     assert "SELECT 1" in path.read_text()
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_command_tag_follows_rows_only_if_the_statement_changes_rows(run: Run) -> None:
+    _, messages = run(
+        "\\pset format table\nSHOW RANGES FROM TABLE people; EXPLAIN SELECT 1;"
+        "DELETE FROM parts WHERE false RETURNING kit;"
+    )
+    assert messages.splitlines()[1:] == ["DELETE 0"]
+
+
+def test_backslash_h_shows_the_syntax_of_a_statement(run: Run) -> None:
+    output, messages = run("\\h create table\n\\h create nonsense")
+    assert output.startswith("CREATE TABLE\n") and "FOREIGN KEY" in output
+    assert "CREATE TABLESPACE" not in output
+    assert 'no help on "create nonsense"' in messages
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not shutil.which("psql"), reason="needs psql")
+def test_types_and_definitions_are_shown_as_by_psql(node_url: str) -> None:
+    schema = """CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TYPE pair AS (a int, b text); CREATE TABLE t (k int);
+        CREATE DOMAIN code AS varchar(3) NOT NULL DEFAULT 'x' CHECK (VALUE <> ''); COMMENT ON TYPE mood IS 'how';
+        CREATE VIEW "V" WITH (security_barrier) AS SELECT k FROM t WHERE k > 0 WITH LOCAL CHECK OPTION;
+        CREATE MATERIALIZED VIEW m AS SELECT 1; CREATE FUNCTION f(a int, b text) RETURNS int LANGUAGE sql AS '
+        SELECT a'"""
+    commands = [
+        r"\dT",
+        r"\dT+",
+        r"\dT int",
+        r"\dT mood[]",
+        r"\dD",
+        r"\dD+ c*",
+        r"\dm",
+        r"\sf f",
+        r"\sf+ f(int, text)",
+        r'\sv "V"',
+        r'\sv+ "V"',
+    ]
+    with empty_database(node_url, "described") as url, connect(url, autocommit=True) as conn:
+        conn.execute(schema)
+        output = list[str]()
+        runner = Runner(conn, Display("csv", output.append), pytest.fail, dispatch)
+        for command in commands:
+            dispatch(runner, command)
+        psql = ["psql", "-X", "--csv", url, *(f"-c{command}" for command in commands)]
+        assert "".join(output) == subprocess.check_output(psql, text=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [("\\sf", "is required"), ("\\sf absent", "does not exist"), ("\\sv people", "is not a view")],
+)
+def test_definition_of_a_wrong_name_is_an_error(run: Run, command: str, message: str) -> None:
+    assert message in run(command)[1]

@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 import click
 
 from txndb.client import Error
-from txndb.shell import describe
+from txndb.shell import definitions, describe
 from txndb.shell.arguments import CommandError, substitute, switch, unquoted, words
 from txndb.shell.copyfiles import copy
 from txndb.shell.output import PrintOptions, format_error
 from txndb.shell.passwords import change_password, log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
+from txndb.shell.sql_help import help_on
 
 _WATCH: Final = re.compile(
     r"(?:(?:i|interval)=)?(?P<seconds>\d{0,6}\.?\d{1,3})|(?:c|count)=(?P<times>[1-9]\d*)"
@@ -31,6 +32,8 @@ _DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
 def dispatch(runner: Runner, line: str) -> None:
     """Run one backslash command."""
     word, *rest = line.rstrip("; ").split(maxsplit=1)
+    if word == "\\f":  # A semicolon is a common field separator.
+        rest = line.split(maxsplit=1)[1:]
     handler = _find_handler(word)
     if handler is None:
         runner.fail(f"invalid command {word}: \\? lists the commands")
@@ -58,7 +61,15 @@ def _help(runner: Runner, argument: str) -> None:
     lines.append(
         "A statement ends with a semicolon. Tab completes. Ctrl-C cancels what runs, or clears the line.\n"
     )
-    (runner.display.page if runner.display.is_on_screen else runner.display.echo)("".join(lines))
+    _show_help(runner, "".join(lines))
+
+
+def _sql_help(runner: Runner, argument: str) -> None:
+    _show_help(runner, help_on(argument))
+
+
+def _show_help(runner: Runner, text: str) -> None:
+    (runner.display.page if runner.display.is_on_screen else runner.display.echo)(text)
 
 
 # output
@@ -82,6 +93,24 @@ def _pset(runner: Runner, argument: str) -> None:
     else:
         display.set(given[0], " ".join(given[1:]) if given[1:] else None)
         runner.warn(display.describe(given[0]))
+
+
+def _tuples_only(runner: Runner, argument: str) -> None:
+    _pset(runner, f"tuples_only {argument}")
+
+
+def _align(runner: Runner, argument: str) -> None:
+    if argument:
+        raise CommandError("too many arguments: expected none")
+    _pset(runner, "format unaligned" if runner.display.options.format == "table" else "format table")
+
+
+def _field_separator(runner: Runner, argument: str) -> None:
+    _pset(runner, f"fieldsep {argument}")
+
+
+def _title(runner: Runner, argument: str) -> None:
+    _pset(runner, "title " + (argument or "''"))
 
 
 def _output(runner: Runner, argument: str) -> None:
@@ -276,6 +305,7 @@ COMMANDS: Final = {
     "\\dt": _relations("rp", "tables; S includes system objects, and + adds details"),
     "\\di": _relations("iI", "indexes"),
     "\\dv": _relations("vm", "views"),
+    "\\dm": _relations("m", "materialized views"),
     "\\ds": _relations("S", "sequences"),
     "\\df": Command(
         describe.list_functions,
@@ -283,17 +313,28 @@ COMMANDS: Final = {
         "functions: aggregate, normal, procedure, trigger, window",
         "anptwS+",
     ),
+    "\\dT": Command(describe.list_types, "[PATTERN]", "types", "S+"),
+    "\\dD": Command(describe.list_domains, "[PATTERN]", "domains", "S+"),
+    "\\db": Command(partial(describe.listing, describe.TABLESPACES), "[PATTERN]", "tablespaces"),
     "\\dx": Command(describe.list_extensions, "[PATTERN]", "extensions", "+"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),
     "\\z": Command(describe.list_privileges, "[PATTERN]", "same as \\dp"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
+    "\\sf": Command(
+        definitions.show_function, "FUNCTION", "a function's definition; + numbers the lines", "+"
+    ),
+    "\\sv": Command(definitions.show_view, "VIEW", "a view's definition", "+"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "reconnect"),
     "\\password": Command(_password, "[ROLE]", "change a password"),
     "\\conninfo": Command(_conninfo, "", "show the current connection"),
     "\\encoding": Command(_encoding, "", "the encoding of the shell"),
     "\\x": Command(_expand, "[on|off|auto]", "one column per line; auto: if a row is too wide"),
+    "\\t": Command(_tuples_only, "[on|off]", "only rows, without headings and row counts"),
+    "\\a": Command(_align, "", "switch between aligned and unaligned output"),
+    "\\f": Command(_field_separator, "[TEXT]", "the field separator of unaligned output"),
+    "\\C": Command(_title, "[TEXT]", "set or remove the title of results"),
     "\\pset": Command(_pset, "[OPTION [VALUE]]", "how results look, and whether they are paged"),
     "\\timing": Command(_timing, "[on|off]", "how long each statement took"),
     "\\o": Command(_output, "[FILE]", "send results to a file, or back to standard output"),
@@ -307,12 +348,14 @@ COMMANDS: Final = {
     "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement repeatedly"),
     "\\restrict": Command(_restrict, "KEY", "refuse backslash commands"),
     "\\unrestrict": Command(_unrestrict, "KEY", "allow backslash commands again"),
+    "\\h": Command(_sql_help, "[STATEMENT]", "the syntax of a SQL statement"),
     "\\?": Command(_help, "", "this help (also: help)"),
     "\\q": Command(_quit, "", "leave (also: exit, quit, Ctrl-D)"),
 }
 _ALIASES: Final = {
     "\\quit": "\\q",
-    "\\h": "\\?",
+    "\\help": "\\h",
+    "\\dg": "\\du",
     "\\connect": "\\c",
     "\\edit": "\\e",
     "\\out": "\\o",

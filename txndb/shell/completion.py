@@ -16,6 +16,7 @@ from txndb.shell.display import CHOICES
 from txndb.shell.names import Names, Table
 from txndb.shell.output import PrintOptions
 from txndb.shell.runner import Runner
+from txndb.shell.sql_help import statement_names
 from txndb.shell.statements import cut, pieces, split_command
 from txndb.text.lexical import IN_WORD, QUOTED_IDENTIFIER, QUOTED_OR_COMMENT, find_pieces
 
@@ -90,6 +91,14 @@ class SqlCompleter(Completer):
         word = words[-1]
         if len(words) == 1:
             return _matching(word, COMMANDS)
+        if name in ("\\h", "\\help"):
+            begun = "".join(f"{earlier.upper()} " for earlier in words[1:-1])
+            rests = [
+                statement.removeprefix(begun)
+                for statement in statement_names()
+                if statement.startswith(begun)
+            ]
+            return _matching(word, sorted({rest.split()[0].lower() for rest in rests}))
         if name in ("\\i", "\\ir", "\\o", "\\e") or words[-2].lower() in ("from", "to"):
             return PathCompleter(expanduser=True).get_completions(Document(word.lstrip("'")), event)
         if name in _LISTED_BY:
@@ -98,10 +107,12 @@ class SqlCompleter(Completer):
             "\\pset": PrintOptions.__struct_fields__,
             **CHOICES,
             "\\x": CHOICES["expanded"],
+            "\\t": ("on", "off"),
             "\\timing": ("on", "off"),
         }
         return _matching(
-            word, self._tables(word) if name.startswith(("\\d", "\\copy")) else choices.get(words[-2], ())
+            word,
+            self._tables(word) if name.startswith(("\\d", "\\copy", "\\sv")) else choices.get(words[-2], ()),
         )
 
     def _tables(self, word: str) -> list[str]:

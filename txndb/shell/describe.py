@@ -29,6 +29,37 @@ SELECT rolname AS "Role name", concat_ws(', ', CASE WHEN rolsuper THEN 'Superuse
     AS "Member of"
 FROM pg_catalog.pg_roles r WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
 
+TABLESPACES: Final = """\
+SELECT spcname AS "Name", pg_catalog.pg_get_userbyid(spcowner) AS "Owner",
+  COALESCE(array_to_string(spcoptions, ', '), '') AS "Options"
+FROM pg_catalog.pg_tablespace WHERE spcname ~ %s ORDER BY 1"""
+
+_MATCHING_TYPES: Final = """
+FROM pg_catalog.pg_type t JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace
+WHERE n.nspname ~ %(schema)s AND (t.typname ~ %(name)s OR pg_catalog.format_type(t.oid, NULL) ~ %(name)s)
+  AND (%(with_system)s OR n.nspname NOT IN ('pg_catalog', 'information_schema', 'txndb_internal'))"""
+_TYPE_COMMENT: Final = """, COALESCE(pg_catalog.obj_description(t.oid, 'pg_type'), '') AS "Description" """
+_TYPE_PRIVILEGES: Final = """, COALESCE(array_to_string(t.typacl, chr(10)), '') AS "Access privileges" """
+_TYPES: Final = f"""\
+SELECT n.nspname AS "Schema", pg_catalog.format_type(t.oid, NULL) AS "Name"{{more}}{_TYPE_COMMENT}{_MATCHING_TYPES}
+  AND (t.typrelid = 0 OR t.typrelid IN (SELECT oid FROM pg_catalog.pg_class WHERE relkind = 'c'))
+  AND (%(with_arrays)s OR t.oid NOT IN (SELECT typarray FROM pg_catalog.pg_type))
+ORDER BY 1, 2"""
+_TYPE_DETAILS: Final = f""", t.typname AS "Internal name",
+  CASE WHEN t.typrelid <> 0 THEN 'tuple' WHEN t.typlen < 0 THEN 'var' ELSE t.typlen::text END AS "Size",
+  array_to_string(ARRAY(SELECT enumlabel FROM pg_catalog.pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder),
+    chr(10)) AS "Elements", pg_catalog.pg_get_userbyid(t.typowner) AS "Owner"{_TYPE_PRIVILEGES}"""
+_DOMAINS: Final = f"""\
+SELECT n.nspname AS "Schema", t.typname AS "Name", pg_catalog.format_type(t.typbasetype, t.typtypmod) AS "Type",
+  COALESCE((SELECT c.collname::text FROM pg_catalog.pg_collation c, pg_catalog.pg_type base
+    WHERE c.oid = t.typcollation AND base.oid = t.typbasetype AND c.oid <> base.typcollation), '') AS "Collation",
+  CASE WHEN t.typnotnull THEN 'not null' ELSE '' END AS "Nullable", COALESCE(t.typdefault, '') AS "Default",
+  array_to_string(ARRAY(SELECT pg_catalog.pg_get_constraintdef(oid, true) FROM pg_catalog.pg_constraint
+    WHERE contypid = t.oid AND contype = 'c' ORDER BY conname), ' ') AS "Check"{{more}}{_MATCHING_TYPES}
+  AND t.typtype = 'd'
+ORDER BY 1, 2"""
+_TYPE_ALIASES: Final = {"int": "int4", "decimal": "numeric", "float": "float8"}
+
 _EXTENSIONS: Final = """\
 SELECT e.extname AS "Name", e.extversion AS "Version", n.nspname AS "Schema",
   COALESCE(pg_catalog.obj_description(e.oid, 'pg_extension'), '') AS "Description"
@@ -199,6 +230,29 @@ def list_functions(runner: Runner, argument: str, modifiers: str = "") -> None:
             conditions += _ARGUMENT_TYPE.format(position=position)
             parameters += [schema, name, name]
     query = _FUNCTIONS.format(more=_FUNCTION_DETAILS if "+" in modifiers else "", conditions=conditions)
+    runner.display.show(runner.conn.execute(query, parameters))
+
+
+def list_types(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List types, except the row types of tables. Array types appear only if the pattern contains `[]`."""
+    _show_types(_TYPES.format(more=_TYPE_DETAILS if "+" in modifiers else ""), runner, argument, modifiers)
+
+
+def list_domains(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List domains with their base types and constraints."""
+    more = _TYPE_PRIVILEGES + _TYPE_COMMENT if "+" in modifiers else ""
+    _show_types(_DOMAINS.format(more=more), runner, argument, modifiers)
+
+
+def _show_types(query: str, runner: Runner, argument: str, modifiers: str) -> None:
+    pattern = _pattern(runner, argument)
+    schema, name = _expressions(runner, _TYPE_ALIASES.get(pattern.lower(), pattern))
+    parameters = {
+        "schema": schema,
+        "name": name,
+        "with_system": bool(pattern) or "S" in modifiers,
+        "with_arrays": "[]" in pattern,
+    }
     runner.display.show(runner.conn.execute(query, parameters))
 
 

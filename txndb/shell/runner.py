@@ -26,6 +26,8 @@ from txndb.text.lexical import code_start
 
 _INCLUDES_MAX: Final = 16
 _CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")
+_CHANGES_ROWS: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
+"""As in psql, these are the only command tags that are shown after rows."""
 
 
 class Quit(Exception):
@@ -217,7 +219,7 @@ class Runner:
         while more:
             if cursor.description is not None:
                 self.display.show(cursor)
-                if not cursor.statusmessage.startswith("SELECT"):
+                if cursor.statusmessage.startswith(_CHANGES_ROWS):
                     self._tag(cursor.statusmessage)
             elif cursor.statusmessage:
                 self.names_stale |= cursor.statusmessage.startswith("SELECT")  # CREATE TABLE AS
