@@ -29,6 +29,7 @@ WORKERS ?= 3
 PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
 # With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
+SLOW := slow
 LIVE := live_postgres or old_releases
 # Collecting the whole suite takes each worker ten seconds, so a target with few tests names their files.
 files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | sort)
@@ -60,7 +61,7 @@ test: $(STAMP)
 	$(PYTEST) -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
 
 test-slow: $(STAMP)
-	$(PYTEST) -m 'slow and not (alone or $(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) -m '$(SLOW) and not (alone or $(LIVE))' $(PYTEST_ARGS)
 	$(MAKE) test-alone
 
 # These tests load the machine, so no other worker runs beside them.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sized
 from typing import Any
 
 import pytest
@@ -13,14 +12,16 @@ from txndb.sim.watchers.promises import WatchedReplica
 pytestmark = pytest.mark.slow
 
 Shape = dict[str, Any]
+COLLECTIONS = (list, dict, set)
+SUMMARIZED = (int, str, bytes, tuple, *COLLECTIONS)
 
 
 def _shape(machine: object) -> Shape:
     """Summarize an object's fields: the values of scalars and tuples, and the sizes of other collections."""
     return {
-        name: len(value) if isinstance(value, Sized) and not isinstance(value, str | bytes | tuple) else value
+        name: len(value) if isinstance(value, COLLECTIONS) else value
         for name, value in vars(machine).items()
-        if value is None or isinstance(value, int | str | bytes | tuple | list | dict | set)
+        if value is None or isinstance(value, SUMMARIZED)
     }
 
 
@@ -36,11 +37,13 @@ def test_simulator_skips_invariant_checks_only_for_unchanged_replicas(
 
     def compare(replica: WatchedReplica) -> None:
         nonlocal compared
-        if not replica.touched:
+        was_touched = replica.touched
+        if not was_touched:
             assert shapes(replica) == known[replica]
             compared += 1
         validate(replica)
-        known[replica] = shapes(replica)
+        if was_touched:
+            known[replica] = shapes(replica)
 
     monkeypatch.setattr(WatchedReplica, "validate", compare)
     request, seed = Request(nodes=3, seconds=3), 30

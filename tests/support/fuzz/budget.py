@@ -1,6 +1,7 @@
 """Sets the number of examples that each fuzz test runs.
 
 The regular suite runs only a few. `make fuzz EXAMPLES=N` sets TXNDB_FUZZ_EXAMPLES, and runs the tests marked `fuzz`.
+It never runs fewer examples than the regular suite, so the gate need not run these tests twice.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ EXAMPLES = int(os.environ.get("TXNDB_FUZZ_EXAMPLES", "0"))
 
 
 def seeds(few: int) -> range:
-    """Return the random seeds for a fuzz test: `range(few)`, unless TXNDB_FUZZ_EXAMPLES sets another count."""
-    return range(EXAMPLES or few)
+    """Return the random seeds for a fuzz test: `range(few)`, unless TXNDB_FUZZ_EXAMPLES sets a higher count."""
+    return range(max(EXAMPLES, few))
 
 
 def budget(examples: int, *, by_seed: bool = False) -> settings:
@@ -24,7 +25,7 @@ def budget(examples: int, *, by_seed: bool = False) -> settings:
     """
     return settings(
         phases=[phase for phase in Phase if not (by_seed and phase in (Phase.shrink, Phase.explain))],
-        max_examples=EXAMPLES or examples,
+        max_examples=examples + EXAMPLES,
         deadline=None,
         derandomize=not EXAMPLES,
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
