@@ -18,6 +18,8 @@ PROGRAM_BYTES: Final = 96 * MB
 MEMTABLES_BYTES: Final = 64 * MB
 """RocksDB's current memtable, and those that may await a flush before the node holds writes back."""
 WORKING_BYTES_MIN: Final = 64 * MB
+MEMORY_BYTES_MIN: Final = 320 * MB
+"""The smallest `--memory` that messages recommend."""
 
 
 def default_memory_bytes(processes: int = 1) -> int:
@@ -34,7 +36,7 @@ def shared_memory_warning(node_count: int) -> str:
         return ""
     return (
         f"warning: {node_count} nodes share this machine, which cannot give each the default budget of "
-        f"{budget // MB}MB. Start each with --memory {budget // node_count // MB}MB"
+        f"{budget // MB}MB. Start each with --memory {max(budget // node_count, MEMORY_BYTES_MIN) // MB}MB"
     )
 
 
@@ -87,6 +89,6 @@ def plan_memory(
             f"--memory is too small: a process gets {memory_bytes // processes // MB}MB, but needs "
             f"{plan.total_bytes // MB}MB for the program and its caches, "
             f"and {WORKING_BYTES_MIN // MB}MB for statements",
-            hint="Allow at least 320MB for each process, and more with a large --cache.",
+            hint=f"Allow at least {MEMORY_BYTES_MIN // MB}MB for each process, and more with a large --cache.",
         )
     return plan._replace(working_bytes=working)
