@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import txndb
+from tests.support.skips import Capability, require
 from txndb.client.target import parse_target
 from txndb.server.disk.datadir import DataDir
 
@@ -33,7 +34,7 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
-    pytest.importorskip("duckdb")
+    require(Capability.DUCKDB)
     program = Path(__file__).with_name("forking.py")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", program, "duckdb"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
