@@ -131,6 +131,13 @@ class FakeSession:
         return self
 
     @property
+    def transactions(self):
+        return self
+
+    def note_error(self, error: TxndbError) -> None:
+        """Do nothing, because this session counts no aborts."""
+
+    @property
     def settings_version(self):
         return tuple(self.parameters.values())
 
