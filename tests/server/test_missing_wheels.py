@@ -66,6 +66,12 @@ def test_tool_names_a_suitable_python_and_creates_no_file(command):
     assert os.listdir() == ["engine"]
 
 
+def test_backup_is_verified_without_storage_on_disk(tmp_path):
+    with txndb.connect(autocommit=True) as connection:
+        connection.execute(f"BACKUP INTO '{tmp_path}'")
+    assert "all files are intact" in CliRunner().invoke(main, "backup verify .").output
+
+
 @pytest.mark.slow
 def test_real_cluster_runs_in_memory_and_refuses_the_faults_that_need_a_disk(tmp_path):
     with RealCluster(tmp_path, 1) as cluster:

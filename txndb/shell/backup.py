@@ -7,7 +7,6 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from functools import wraps
-from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO, Final
 
 import click
@@ -125,8 +124,7 @@ def _run(url: str | None, sql: str) -> None:
 
 def _run_alone(url: str | None, sql: str) -> None:
     """Run a statement on the cluster at `url`. If no URL is given, run it on an empty embedded node."""
-    with TemporaryDirectory() as directory:
-        _run(url or directory, sql)
+    _run(url or ":memory:", sql)
 
 
 @click.group("backup")
