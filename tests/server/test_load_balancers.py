@@ -98,7 +98,11 @@ def urls(cluster):
             "/etc/pgbouncer": str(directory),
         }
         pgbouncer = [PGBOUNCER, install("pgbouncer.ini", directory, replacements)]
-        for source, target in (("ca.crt", "ca.crt"), ("node.crt", "server.crt"), ("node.key", "server.key")):
+        for source, target in (
+            ("ca.crt", "ca.crt"),
+            ("node.crt", "pgbouncer.crt"),
+            ("node.key", "pgbouncer.key"),
+        ):
             shutil.copy(certs / source, directory / target)
         [(verifier,)] = query(cluster, "SELECT passwd FROM pg_shadow WHERE usename = 'app'")
         (directory / "userlist.txt").write_text(f'"app" "{verifier}"\n')
