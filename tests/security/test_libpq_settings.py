@@ -5,6 +5,9 @@ the server's variables or files.
 import asyncio
 import os
 import shutil
+import socket
+import struct
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 from urllib.parse import quote
 
@@ -226,6 +229,28 @@ def test_require_auth_withholds_the_password_from_a_weaker_method(code, method):
     login = Login("ann", "sesame", require_auth=method)
     assert login.answer(code, b"salt")
     login.must_be_complete()
+
+
+@pytest.mark.parametrize(
+    "setting", ["PGSSLMODE=verify-full", "PGREQUIREAUTH=scram-sha-256", "PGSSLMODE=prefer"]
+)
+def test_stored_password_is_sent_in_clear_text_only_if_all_variables_are_met(monkeypatch, setting):
+    def ask_for_clear_text(listener):
+        with listener.accept()[0] as client:
+            scram = struct.pack("!cii15s", b"R", 23, 10, b"SCRAM-SHA-256")
+            for answer in (b"N", scram, struct.pack("!cii", b"R", 8, 3)):
+                client.recv(1000)
+                client.sendall(answer)
+            return client.recv(1000)
+
+    name, value = setting.split("=")
+    monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PGPASSWORD", "sesame")
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        received = pool.submit(ask_for_clear_text, listener)
+        with pytest.raises(txndb.Error) as raised:
+            connect_blocking(f"postgresql://ann@127.0.0.1:{listener.getsockname()[1]}/db")
+        assert (b"sesame" in received.result()) == (name not in str(raised.value)) == (value == "prefer")
 
 
 def test_negative_timeout_means_none_and_a_parameter_without_a_value_warns(node_url):

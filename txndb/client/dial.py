@@ -10,6 +10,7 @@ import random
 import socket
 import ssl
 from contextlib import ExitStack
+from functools import partial
 from typing import Final, Protocol
 
 from txndb.client.errors import Error, InterfaceError, OperationalError, from_fields, lost
@@ -77,13 +78,28 @@ def _tune(sock: socket.socket, target: Target) -> None:
         platform.set_tcp_option(sock, option, value)
 
 
-async def _authenticate(wire: Wire, target: Target, index: int, settings: dict[str, str]) -> Login:
-    """Start a session on the host at `index`, with a stored password if one is needed and the target has none."""
-    stored = StoredPassword()
+async def _authenticate(
+    wire: Wire, target: Target, index: int, settings: dict[str, str], session: ssl.SSLObject | None
+) -> Protection:
+    """Start a session on the host at `index`, with a stored password if one is needed and the target has none.
 
-    def look_up() -> str:
+    While one of libpq's variables is unmet, a stored password is used only for SCRAM, which does not reveal it.
+    """
+    stored = StoredPassword()
+    protection_of = partial(
+        Protection, target.tls, session, is_unix_socket=target.hosts[index][0].startswith("/")
+    )
+
+    def look_up(login: Login) -> str:
         nonlocal stored
         stored = find_password(target, index)
+        would_reveal = stored.password and login.method in ("password", "md5")
+        if would_reveal and (unmet := protection_of(login).unmet(target.unenforced)):
+            raise InterfaceError(
+                f"the password from {stored.source} was not sent, because the server asks for the method "
+                f"{login.method} and the connection does not meet {' and '.join(unmet)}",
+                sqlstate=SqlState.INVALID_PASSWORD,
+            )
         try:
             stored.password.encode()
         except UnicodeError:
@@ -107,7 +123,7 @@ async def _authenticate(wire: Wire, target: Target, index: int, settings: dict[s
             raise from_fields(error.fields | {"M": message}) from None
         raise
     wire.stored_password = stored.password
-    return login
+    return protection_of(login)
 
 
 class Dialer(Protocol):
@@ -195,15 +211,14 @@ class TcpDialer:
             waiter,
             tunnel=transport.tunnel,
         )
-        login = await _authenticate(wire, target, index, settings)
+        session = transport.tunnel.session if transport.tunnel else None
+        protection = await _authenticate(wire, target, index, settings, session)
         if not meets_session_attrs(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}",
                 SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
             )
-        session = transport.tunnel.session if transport.tunnel else None
-        protection = Protection(target.tls, session, login, is_unix_socket=host[0].startswith("/"))
         try:
             protection.warn_of_unmet(target.unenforced, f"{host[0]}:{host[1]}")
         except BaseException:  # The program may have turned warnings into errors.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 from txndb.client.errors import InterfaceError, NotSupportedError, OperationalError
@@ -38,7 +39,7 @@ class Login:
         binding: str = "prefer",
         *,
         require_auth: str = "",
-        find_password: Callable[[], str] | None = None,
+        find_password: Callable[[Login], str] | None = None,
     ) -> None:
         self._exchange = PasswordExchange(
             user,
@@ -48,7 +49,7 @@ class Login:
             nonce=secrets.token_bytes(NONCE_BYTES),
             iterations_max=ITERATIONS_MAX,
             require_auth=require_auth,
-            find_password=find_password,
+            find_password=None if find_password is None else partial(find_password, self),
         )
 
     @property

@@ -86,9 +86,13 @@ class Protection(NamedTuple):
     login: Login
     is_unix_socket: bool
 
+    def unmet(self, variables: tuple[Variable, ...]) -> list[str]:
+        """Return the names of the variables that ask for more than the connection has."""
+        return [variable.name for variable in variables if not self._meets(variable)]
+
     def warn_of_unmet(self, variables: tuple[Variable, ...], where: str) -> None:
-        """Issue one warning that names all variables that ask for more than the connection has."""
-        if names := [variable.name for variable in variables if not self._meets(variable)]:
+        """Issue one warning that names all unmet variables."""
+        if names := self.unmet(variables):
             warn(
                 f"the connection to {where} does not meet {' and '.join(names)}: "
                 "set TXNDB_LIBPQ_ENV=1 to enforce libpq's variables, or TXNDB_LIBPQ_ENV=0 to ignore them"

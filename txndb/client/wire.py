@@ -117,7 +117,7 @@ class Wire:
         binding: str = "prefer",
         *,
         require_auth: str = "",
-        find_password: Callable[[], str] | None = None,
+        find_password: Callable[[Login], str] | None = None,
     ) -> Login:
         """Send the startup message, authenticate, and read up to the first ReadyForQuery. If the server refuses the
         login, close the connection and raise the server's error. `PasswordExchange` describes the arguments.

@@ -64,7 +64,7 @@ class PasswordExchange:
         self.method = "none"
         """The method that the client has completed, by its name in `require_auth`."""
         self._require_auth = require_auth
-        self._find_password = find_password
+        self._find_password = None if password else find_password
         self._end_point = None if binding == "disable" else end_point
         self._must_bind = binding == "require"
         self._binding = b""
@@ -102,12 +102,13 @@ class PasswordExchange:
                 SqlState.FEATURE_NOT_SUPPORTED,
                 f"the server asks for authentication method {code}, which txndb does not support",
             )
-        if not self._password and self._find_password is not None:
+        if code in (_CLEAR, _MD5):
+            self.method = _METHODS[code]
+        # The caller may refuse a method, and a server could switch to a weaker one after SCRAM has begun.
+        if self._find_password is not None and code != _SASL_CONTINUE:
             self._password = self._find_password()
         if not self._password:
             raise sql_error(SqlState.INVALID_PASSWORD, "the server asks for a password and none was given")
-        if code in (_CLEAR, _MD5):
-            self.method = _METHODS[code]
         if code == _CLEAR:
             return self._password.encode() + b"\0"
         if code == _MD5:
