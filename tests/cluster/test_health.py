@@ -130,3 +130,17 @@ def test_slow_first_node_does_not_blame_the_option_join(monkeypatch):
     monkeypatch.setattr(Node, "_bootstrap", explain_and_bootstrap)
     LeaseWorld(started=1)
     assert reasons[0].startswith("it is creating a new cluster")
+
+
+def test_numbers_in_every_notation_are_left_out_of_the_log():
+    assert for_log("SELECT 0xDEAD_BEEF, 4111_1111, 0b1011, 0o17, 1_0.5_5e1_0") == "SELECT ?, ?, ?, ?, ?"
+
+
+def test_idle_node_knows_recent_roles_for_logins_without_a_quorum():
+    world = LeaseWorld()
+    world.at(2, "CREATE USER dropped", "SELECT 1")
+    world.at(1, "DROP USER dropped", "CREATE USER added")
+    world.wait(11)
+    for number in (2, 3):
+        find = world.node(number).sql.find_last_known_login
+        assert world.run(find("added")) and not world.run(find("dropped"))

@@ -197,8 +197,9 @@ class SqlNode:
         return await find_login(self.services, user)
 
     async def find_last_known_login(self, user: str) -> Login | None:
-        """Like `find_login`, but in the last catalog that this node has used. It needs no quorum, and may be stale."""
-        catalog = self.leases.last_catalog()
+        """Like `find_login`, but in the last catalog that this node has read. It needs no quorum, and may be stale."""
+        catalogs = filter(None, (self.leases.last_catalog(), self.replication.subscriptions.catalog))
+        catalog = max(catalogs, key=lambda known: known.version, default=None)
         return None if catalog is None else login_in(catalog, user, self.services.wall_us())
 
     @property

@@ -16,17 +16,18 @@ class SubscriptionMonitor:
     def __init__(self, node: NodeRole, leases: CatalogLeases) -> None:
         self._node = node
         self._leases = leases
-        self._catalog: Catalog | None = None
+        self.catalog: Catalog | None = None
+        """The catalog as last read. Even an idle node, which takes no catalog lease, keeps it current."""
         self.statuses: list[SubscriptionStatus] = []
 
     async def refresh(self) -> None:
         """Read the status without a catalog lease, which every schema change would have to revoke."""
         snapshot = self._node.snapshot()
-        known = self._leases.current_catalog() or self._catalog
-        self._catalog = await load_catalog(
+        known = self._leases.current_catalog() or self.catalog
+        self.catalog = await load_catalog(
             snapshot, await read_version(snapshot), known and known.tracking(None)
         )
-        self.statuses = await subscription_statuses(snapshot, self._catalog, self._node.env.time.wall_us())
+        self.statuses = await subscription_statuses(snapshot, self.catalog, self._node.env.time.wall_us())
 
     def metrics(self) -> dict[str, float]:
         metrics: dict[str, float] = {}

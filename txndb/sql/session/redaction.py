@@ -10,9 +10,8 @@ from typing import Final
 
 from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
 
-_PIECE: Final = re.compile(
-    rf"{QUOTED_OR_COMMENT}|(?P<number>[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)|\$[0-9]++|{WORD}|{SPACE}++|."
-)
+_NUMBER: Final = r"0[xXoObB][0-9a-fA-F_]++|[0-9][0-9._]*+(?:[eE][-+]?[0-9_]++)?"
+_PIECE: Final = re.compile(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
 _HIDDEN: Final = frozenset(("string", "number", "comment", "unclosed"))
 _ROLE_STATEMENT: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
 _MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
