@@ -9,6 +9,8 @@ Importing this module takes about half a second.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -54,6 +56,9 @@ OPTIMIZER_PASSES: Final = frozenset(
 DEFAULT_CONNECTION: Final = duckdb.default_connection()
 """The connection that DuckDB opens when it is imported. It is not used here, but it has threads."""
 Statement = tuple[str, Mapping[str, Any]]
+
+# On Python 3.14, DuckDB aborts the process at its exit if `gc.freeze` has kept the module from being finalized.
+atexit.register(gc.unfreeze)
 
 
 class DuckDatabase:

@@ -1,5 +1,8 @@
 """Queries that DuckDB would answer wrongly or could not interrupt are rewritten or not sent to it (rule V7)."""
 
+import subprocess
+import sys
+
 import pytest
 
 import txndb
@@ -86,3 +89,8 @@ def test_deeply_nested_group_by_is_not_sent_to_duckdb_in_full(connection, probe)
     for _ in range(15):
         source = f"(SELECT a + 1 AS a FROM {source} GROUP BY 1) grouped"
     assert compare(connection, probe, f"SELECT a FROM {source} ORDER BY 1").count("GROUP BY") < 15
+
+
+def test_process_with_frozen_objects_exits_cleanly():
+    program = "import gc, txndb.storage.duck; gc.freeze()"
+    assert subprocess.run([sys.executable, "-c", program]).returncode == 0
