@@ -193,7 +193,8 @@ def test_io_error_during_close_raises_store_error(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path / "db"))
     _write(engine, 1)
     engine.sync()
-    shutil.rmtree(tmp_path / "db")
+    # Deleting the files one by one would race with RocksDB, which deletes its first manifest in the background.
+    (tmp_path / "db").rename(tmp_path / "moved")
     with pytest.raises(StoreError, match=r"the close of the store in .* failed: IO error"):
         engine.close()
 
