@@ -80,8 +80,10 @@ def test_txndb_subscribes_with_the_newer_options(node_url, tmp_path):
         wait_until(lambda: sql(subscriber, "TABLE t"))
         sql(publisher, CHANGES)
         wait_until(lambda: sql(subscriber, "TABLE t ORDER BY k") == [(2, 2, -2, 4), (3, 3, -3, 6)])
-        dump = Client(NEWEST_VERSION).run("pg_dump", subscriber, "--section=post-data")
-        sql(subscriber, "DROP SUBSCRIPTION s")
+        try:
+            dump = Client(NEWEST_VERSION).run("pg_dump", subscriber, "--section=post-data")
+        finally:  # Without pg_dump the test is skipped here, and the slot must not keep its database in use.
+            sql(subscriber, "DROP SUBSCRIPTION s")
         (statement,) = [line for line in dump.decode().splitlines() if line.startswith("CREATE SUBSCRIPTION")]
         sql(subscriber, statement)
         assert sql(subscriber, "SELECT subpublications, suborigin FROM pg_subscription") == [
