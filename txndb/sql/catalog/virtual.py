@@ -38,7 +38,7 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.functions.registry import overloads_of
+from txndb.sql.functions.registry import overload_for, signatures_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
 from txndb.txn.api import ReadView, Txn
@@ -441,14 +441,15 @@ class VirtualSchemas:
             self.register_function(function)
 
     def register_function(self, function: CatalogFunction) -> None:
-        self._functions |= {(one.name, len(one.args)): one for one in overloads_of(function)}
+        self._functions |= dict.fromkeys(signatures_of(function), function)
 
     def find_function(self, name: str, arg_count: int) -> CatalogFunction | None:
         """The catalog function of that name and number of arguments."""
-        found = self._functions.get((name, arg_count))
-        if found is None and (bare := self._functions.get((name, 0))) and bare.variadic:
-            return dataclasses.replace(bare, arg_types=(bare.variadic,) * arg_count, variadic=None)
-        return found
+        if declared := self._functions.get((name, arg_count)):
+            return overload_for(declared, name, arg_count)
+        if (bare := self._functions.get((name, 0))) and bare.variadic:
+            return dataclasses.replace(bare, name=name, arg_types=(bare.variadic,) * arg_count, variadic=None)
+        return None
 
     def register(self, table: VirtualTable) -> None:
         for major in BY_MAJOR if table.postgres is None else (table.postgres.major,):

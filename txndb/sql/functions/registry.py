@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 from typing import Final, Literal, TypeVar
 
 from txndb.sql.functions import (
@@ -86,13 +87,23 @@ def volatility_of(function: Function, needs: str | None) -> Literal["i", "s", "v
     return "v" if needs in ("clock", "rand") or function.volatility == "v" else "s"
 
 
+def signatures_of(declared: Builtin) -> Iterator[tuple[str, int]]:
+    """Return each pair of a name and a number of arguments with which a built-in can be called."""
+    count = len(declared.arg_types)
+    return product((declared.name, *declared.aliases), range(count - declared.optional, count + 1))
+
+
+def overload_for(declared: B, name: str, arg_count: int) -> B:
+    """Return the overload for one of the signatures of a built-in."""
+    if name == declared.name and arg_count == len(declared.arg_types):
+        return declared
+    return replace(declared, name=name, arg_types=declared.arg_types[:arg_count])
+
+
 def overloads_of(declared: B) -> Iterator[B]:
     """Yield an overload for each alias and each possible number of arguments."""
-    types = declared.arg_types
-    for name in (declared.name, *declared.aliases):
-        for count in range(len(types) - declared.optional, len(types) + 1):
-            same = name == declared.name and count == len(types)
-            yield declared if same else replace(declared, name=name, arg_types=types[:count])
+    for name, arg_count in signatures_of(declared):
+        yield overload_for(declared, name, arg_count)
 
 
 def _by_name(kind: type[B]) -> dict[str, list[B]]:
