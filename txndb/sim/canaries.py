@@ -20,7 +20,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 import click
@@ -290,6 +290,12 @@ class SeedResult(msgspec.Struct, frozen=True):
     violation: str = ""
 
 
+@cache
+def _passes(request: Request, seed: int) -> bool:
+    """Return whether a seed passes without a bug. Runs are deterministic, so all canaries share the answer."""
+    return run_seed(request, seed)[0].ok
+
+
 def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -> Iterator[SeedResult]:
     """Run seeds with the canary's bug injected and yield their results, until `catches` seeds have detected it.
 
@@ -306,7 +312,7 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
         report, _ = run_seed(broken, seed)
         if report.ok:
             yield SeedResult(seed)
-        elif run_seed(request, seed)[0].ok:
+        elif _passes(request, seed):
             found += 1
             yield SeedResult(seed, catcher(broken, report), report.violation)
 
