@@ -198,6 +198,15 @@ def test_url_is_converted_to_an_equivalent_libpq_connection_string():
     }
 
 
+def test_url_for_the_other_server_can_leave_out_the_certificates_of_the_environment(monkeypatch):
+    monkeypatch.setenv("TXNDB_LIBPQ_ENV", "1")
+    monkeypatch.setenv("PGSSLROOTCERT", "local.crt")
+    url = "postgresql://u@one/d?sslmode=require"
+    assert "local.crt" in connection_string(parse_url(url, "URL"), with_secrets=True)
+    text = connection_string(parse_url(f"{url}&libpq_env=0", "URL"), with_secrets=True)
+    assert conninfo_to_dict(text).keys() == {"host", "port", "user", "dbname", "sslmode"}
+
+
 def test_splitting_a_dump_keeps_a_create_rule_with_several_actions_in_one_statement():
     rule = "CREATE RULE r AS ON INSERT TO t DO (SELECT ')'; DELETE FROM u; )"
     assert list(split_dump(f"\\restrict a1\n-- note\n{rule};\nSELECT 1;\n\\unrestrict a1\n")) == [
