@@ -15,6 +15,7 @@ from tests.support import golden
 
 pytest_plugins = [
     "tests.support.plain_imports",  # It comes first, because the others import txndb.
+    "tests.support.client.fixtures",
     "tests.support.postgres.plugin",
     "tests.support.skips",
     "tests.support.slow",

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.client.fixtures import Connect
-from tests.support.client.fixtures import node_url as node_url
 from txndb.client import Connection, connect
 
 

@@ -17,7 +17,6 @@ import sqlalchemy
 from click.testing import CliRunner
 
 import txndb
-from tests.support.client.fixtures import node_url as node_url
 from txndb import aio
 from txndb.client.passwords import Login
 from txndb.client.routing import host_and_port, open_advertised

@@ -13,7 +13,6 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from tests.support.client.fixtures import node_url as node_url
 from tests.support.postgres.reference import empty_database
 from tests.support.postgres.server import postgres_program
 from txndb.client import Connection, connect

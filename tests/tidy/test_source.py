@@ -181,7 +181,7 @@ def test_tests_do_not_sleep() -> None:
 
 def imported_names(path: Path) -> Iterator[str]:
     """Yield the dotted name of everything that a module imports."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

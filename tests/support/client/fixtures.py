@@ -1,4 +1,7 @@
-"""A fixture that starts a real node for the client tests, and the type of their connection factories."""
+"""A pytest plugin that starts a real node for the client tests, and the type of their connection factories.
+
+Do not import the fixture. pytest would start another node for each module that does, and keep it until the run ends.
+"""
 
 from __future__ import annotations
 
