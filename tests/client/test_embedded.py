@@ -26,6 +26,7 @@ def embedded():
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
+    require(Capability.ROCKSDICT)
     command = [sys.executable, "-W", "ignore::DeprecationWarning", Path(__file__).with_name("forking.py")]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.stdout, result.stderr) == ("4\n", "")

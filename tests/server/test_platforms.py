@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import txndb
+from tests.support.skips import Capability, require
 from txndb.host import platform
 
 pytestmark = pytest.mark.skipif(not platform.LINUX, reason="these tests imitate other platforms on Linux")
@@ -35,6 +36,7 @@ def run(*arguments):
 @pytest.mark.slow
 @pytest.mark.process
 def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
+    require(Capability.ROCKSDICT)
     command = [
         sys.executable,
         RUNNER,
@@ -65,6 +67,7 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
 
 @pytest.mark.slow
 def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
+    require(Capability.ROCKSDICT)
     path = str(tmp_path / "file.db")
     program = f"import txndb\nwith txndb.connect({path!r}) as c: c.execute('CREATE TABLE t AS SELECT 7')"
     assert run("darwin", "python", program).returncode == 0

@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.support.skips import Capability, require
 from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.testing.jepsen.client import StatementResult, WireClient, WireConnection
@@ -25,6 +26,7 @@ from txndb.testing.jepsen.links import ProxyLinks
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    require(Capability.ROCKSDICT)
     notes: list[str] = []
     with Fleet(tmp_path_factory.mktemp("fleet"), ProxyLinks, Setup(), notes.append) as made:
         made.start(1)
