@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import os
-import select
 import shutil
 import signal
 import socket
@@ -23,6 +22,7 @@ from click.testing import CliRunner
 
 from tests.support.jepsen import prolong_run
 from tests.support.skips import Capability, require
+from tests.support.waiting import wait_until
 from txndb.errors import RetryError, SqlError
 from txndb.shell.cli import main
 from txndb.testing.cluster import RealCluster
@@ -89,12 +89,8 @@ def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
     else:
         assert code == 3 and "interrupted" in rest, rest
         assert (tmp_path / "run" / "01-bank" / "plot.svg").exists()
-    for pid in processes_of(tmp_path):  # After SIGKILL, the nodes exit when their standard input closes.
-        with contextlib.suppress(ProcessLookupError):
-            ended = os.pidfd_open(pid)
-            select.select([ended], [], [], 20)
-            os.close(ended)
-    assert not processes_of(tmp_path)
+    # After SIGKILL, the nodes exit when their standard input closes.
+    wait_until(lambda: not processes_of(tmp_path), bound_s=40)
     assert not [
         name
         for name in namespaces.namespaces()
