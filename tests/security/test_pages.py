@@ -11,7 +11,7 @@ from tests.support.server.security import ROLES, TOKEN, Secured
 from tests.support.waiting import wait_until
 from txndb.client import connect
 from txndb.tools.keyring import Keyring
-from txndb.tools.localcluster import LocalCluster
+from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -82,6 +82,7 @@ def test_web_console_escapes_html_in_user_supplied_names_and_hides_passwords(sec
 
 def test_console_shows_only_the_nodes_own_health_without_a_quorum(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path / "certs")) as cluster:
+        wait_replicated(cluster.nodes)  # Until then, the node that comes back may not be a voter.
         server = Secured(cluster.nodes[0])
         server.run(f"{ROLES}; CREATE TABLE salaries (v int)")
         watcher = basic("watcher:sesame")
