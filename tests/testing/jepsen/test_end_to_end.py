@@ -90,7 +90,7 @@ def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
         assert code == 3 and "interrupted" in rest, rest
         assert (tmp_path / "run" / "01-bank" / "plot.svg").exists()
     # After SIGKILL, the nodes exit when their standard input closes.
-    wait_until(lambda: not processes_of(tmp_path), bound_s=40)
+    wait_until(lambda: not processes_of(tmp_path), bound_s=20)
     assert not [
         name
         for name in namespaces.namespaces()
