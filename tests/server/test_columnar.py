@@ -39,8 +39,8 @@ def start_endless(node, errors):
 
 
 def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_path):
-    # A node that waited for the query to end would be killed, and so would not exit with status 0.
     require(Capability.DUCKDB)
+    # A node that waited for the query to end would be killed, and so would not exit with status 0.
     with LocalCluster(tmp_path, 1, ["--drain-seconds=3600"]) as cluster:
         node, errors = cluster.nodes[0], []
         with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
