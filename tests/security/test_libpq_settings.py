@@ -42,7 +42,8 @@ def clean_environment(monkeypatch, tmp_path):
 def url(secured):
     """A URL without a password or TLS options, for a superuser whose password is `a:b\\c`."""
     secured.run(r"CREATE USER filed SUPERUSER PASSWORD 'a:b\c'; CREATE PUBLICATION of_nothing")
-    return f"postgresql://filed@{secured.node.info.sql}/defaultdb"
+    yield f"postgresql://filed@{secured.node.info.sql}/defaultdb"
+    secured.run("DROP PUBLICATION of_nothing; DROP USER filed")
 
 
 PASSWORD = r"a:b\c"

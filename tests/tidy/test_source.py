@@ -179,6 +179,27 @@ def test_tests_do_not_sleep() -> None:
     assert sleepers == []
 
 
+def fixtures_with_scope(scope: str) -> Iterator[tuple[Path, ast.FunctionDef]]:
+    for path in modules("tests"):
+        for node in tree(path).body:
+            if isinstance(node, ast.FunctionDef) and any(
+                f"scope={scope!r}" in ast.unparse(decorator) for decorator in node.decorator_list
+            ):
+                yield path, node
+
+
+def test_module_fixtures_that_use_a_session_fixture_have_a_teardown() -> None:
+    """A worker that takes over another's tests can return to a module, and then sets up its fixtures again."""
+    shared = {fixture.name for _, fixture in fixtures_with_scope("session")}
+    without_teardown = []
+    for path, fixture in fixtures_with_scope("module"):
+        overridden = {node.name for node in tree(path).body if isinstance(node, ast.FunctionDef)}
+        used = {argument.arg for argument in fixture.args.args} - overridden
+        if used & shared and not any(isinstance(node, ast.Yield) for node in ast.walk(fixture)):
+            without_teardown.append(f"{name(path)}: {fixture.name}")
+    assert not without_teardown, "drop what the fixture creates on the shared server"
+
+
 def imported_names(path: Path) -> Iterator[str]:
     """Yield the dotted name of everything that a module imports."""
     for node in nodes(path):

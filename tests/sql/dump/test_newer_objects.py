@@ -34,7 +34,9 @@ def ours(node_url):
 
 @pytest.fixture(scope="module")
 def theirs(start_model):
-    return CLIENT.restored(start_model(NEWEST_VERSION), "newer", SCRIPTS[NEWEST_VERSION])
+    server = start_model(NEWEST_VERSION)
+    yield CLIENT.restored(server, "newer", SCRIPTS[NEWEST_VERSION])
+    sql(server, "DROP DATABASE newer WITH (FORCE)")
 
 
 def backslash_commands(url, commands):
