@@ -115,9 +115,7 @@ def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCl
 
 
 def test_transactions_commit_while_the_disk_of_the_leaseholder_is_stalled(cluster: RealCluster) -> None:
-    with cluster.connect(autocommit=True) as connection:
-        (holder,) = {row[3] for row in connection.execute("SHOW RANGES FROM TABLE account")}
-    node = next(one for one in cluster._nodes if one.info.node == holder)
+    node = cluster._nodes[leaseholder(cluster) - 1]
     cluster.stall_disk(node.number)
     run_transaction(cluster.connect(node.number % 3 + 1), transfer)
     wait_until(lambda: any("the disk has stalled" in text for text in node.status()["troubles"]))
@@ -135,6 +133,13 @@ def test_node_with_a_faked_clock_survives_a_stalled_disk(tmp_path: Path) -> None
         )
         cluster.resume_disk(1)
         assert cluster.connect(1, autocommit=True).execute("SELECT count(*) FROM t").fetchall() == [(0,)]
+
+
+def test_node_numbers_are_the_ids_that_sql_reports(tmp_path: Path) -> None:
+    query = "SELECT node_id FROM txndb_internal.nodes WHERE is_gateway"
+    with RealCluster(tmp_path, 5) as cluster:
+        ids = [cluster.connect(number).execute(query).fetchone()[0] for number in cluster.nodes]
+    assert ids == [1, 2, 3, 4, 5]
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:

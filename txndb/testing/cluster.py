@@ -77,7 +77,10 @@ class RealCluster:
             )
             self._sql_ports.append(self._proxy.listen_for_clients(number, partial(self._sql_address, number)))
         try:
-            self._cluster.start()
+            # Nodes get their ids in the order in which they join, and each id must equal the node's number.
+            for node in self._nodes:
+                self._cluster.spawn(node)
+                node.wait_ready()
             wait_replicated(self._nodes)
         except BaseException:
             self.close()
@@ -88,7 +91,7 @@ class RealCluster:
 
     @property
     def nodes(self) -> tuple[int, ...]:
-        """The numbers of all nodes."""
+        """The numbers of all nodes, which are also their ids in SQL."""
         return tuple(node.number for node in self._nodes)
 
     @property
