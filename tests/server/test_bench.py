@@ -5,6 +5,7 @@ Latency percentiles and transaction retries are tested without a server. The wor
 
 from __future__ import annotations
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -20,7 +21,8 @@ import pytest
 from txndb.errors import SqlError
 from txndb.tools.bench import WORKLOADS, Client, StatementError, _one, percentile, run_bench
 from txndb.tools.bench_client import open_connection
-from txndb.tools.localcluster import LocalCluster
+from txndb.tools.demo import Demo
+from txndb.tools.localcluster import LocalCluster, wait_replicated
 from txndb.tools.tpcc.consistency import violated_conditions
 from txndb.tools.tpcc.inputs import Scale
 
@@ -140,3 +142,16 @@ def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     assert result["ambiguous"] == result["wrong_totals"] == 0
     assert result["killed_node"] in (1, 2, 3)
     assert result["transfers"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_demo_names_the_killed_node_by_its_id(tmp_path: Path) -> None:
+    cluster = LocalCluster(tmp_path, 6)
+    del cluster.nodes[:3]  # The nodes with the numbers 4 to 6 get the ids 1 to 3.
+    with cluster:
+        wait_replicated(cluster.nodes)
+        processes = {node: node.process for node in cluster.nodes}
+        result = asyncio.run(Demo(cluster, seconds=2, kill=True).run(lambda _: None))
+        killed = [node.info.node for node, process in processes.items() if process.poll() is not None]
+    assert killed == [result.killed_node]

@@ -330,16 +330,16 @@ class Demo:
         if stays_down:
             await asyncio.to_thread(wait_replicated, self.cluster.nodes)
         victim = await self._leader()
-        self.killed_node = victim.number
-        self.tally.phase = f"node {victim.number} killed"
+        self.killed_node = victim.info.node
+        self.tally.phase = f"node {self.killed_node} killed"
         await asyncio.to_thread(victim.kill)
         if stays_down:
             self._left_down = victim
             return
         await asyncio.sleep(min(3.0, self.seconds / 6))
-        self.tally.phase = f"node {victim.number} restarting"
+        self.tally.phase = f"node {self.killed_node} restarting"
         await asyncio.to_thread(self.cluster.restart, victim)
-        self.tally.phase = f"node {victim.number} is back"
+        self.tally.phase = f"node {self.killed_node} is back"
 
     async def _leader(self) -> LocalNode:
         """Return the node that is the leaseholder of the most ranges of the `accounts` table."""
