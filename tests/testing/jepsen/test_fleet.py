@@ -78,6 +78,28 @@ def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
 
 @pytest.mark.slow
 @pytest.mark.process
+def test_late_exit_for_lack_of_space_is_excused_only_if_that_process_had_a_full_disk(tmp_path, monkeypatch):
+    require(Capability.MOUNTS)
+    no_space = "fatal: a write of the store failed: IO error: No space left on device; the node stops"
+    cases = [(True, no_space, 0), (False, no_space, 1), (True, "fatal: the store is damaged", 1)]
+    with Fleet(tmp_path, ProxyLinks, Setup(small_disks=frozenset({1})), lambda text: None) as fleet:
+        fleet.start(1)
+        for is_filled, last_line, problem_count in cases:
+            assert fleet.restart_down_nodes()
+            (node,) = fleet.running()
+            if is_filled:
+                fleet.fill_disk(1)
+                fleet.release_disk(1)
+                fleet.excuse(1, "")
+            monkeypatch.setattr(node, "last_log_line", lambda line=last_line: line)
+            node.kill()
+            fleet.detect_exits()
+            assert len(fleet.problems) == problem_count
+            fleet.problems.clear()
+
+
+@pytest.mark.slow
+@pytest.mark.process
 def test_gracefully_stopped_node_exits_with_status_0(fleet: Fleet) -> None:
     assert fleet.stop(1) == 0 and fleet.state(1) is NodeState.DOWN
     assert fleet.restart_down_nodes()

@@ -15,7 +15,9 @@ Invariants
 from __future__ import annotations
 
 import enum
+import errno
 import itertools
+import os
 import re
 import signal
 import time
@@ -68,6 +70,9 @@ class FleetNode:
     clock: Path | None = None
     excuse: str = ""
     """The reason why the node may exit by itself at the moment, or ""."""
+    had_full_disk: bool = False
+    """Whether the disk was filled while the current process ran. A write that failed then may end the process after the
+    space was freed, because RocksDB reports a failure in the background only at a later write."""
     disturbances: list[tuple[float, float]] = field(default_factory=list)
 
 
@@ -127,6 +132,7 @@ class Fleet:
         down = [self._members[n] for n in numbers if self._members[n].state is NodeState.DOWN]
         for member in down:
             member.state = NodeState.STARTING
+            member.had_full_disk = False
             self._cluster.spawn(member.process)
         for member in down:
             try:
@@ -177,6 +183,7 @@ class Fleet:
         member = self._members[number]
         assert member.disk is not None
         member.excuse = "disk full"
+        member.had_full_disk = True
         member.disk.fill()
 
     def release_disk(self, number: int) -> None:
@@ -221,11 +228,11 @@ class Fleet:
                 code = process.returncode if process is not None else None
                 member.process.kill()  # it has exited; this only closes its pipes
                 self._disturb(member, NodeState.DOWN)
-                text = (
-                    f"node {member.number} exited by itself ({code}): {member.process.last_log_line()[:300]}"
-                )
+                last_line = member.process.last_log_line()
+                text = f"node {member.number} exited by itself ({code}): {last_line[:300]}"
                 self._note(text)
-                if not member.excuse:
+                lacked_space = member.had_full_disk and os.strerror(errno.ENOSPC) in last_line
+                if not member.excuse and not lacked_space:
                     self.problems.append(text)
 
     def heal(self) -> None:
