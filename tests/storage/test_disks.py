@@ -6,6 +6,7 @@ import errno
 import os
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -199,3 +200,17 @@ def test_free_disk_space_check_caches_the_size_of_the_engine_directory(tmp_path,
     now_s += 1
     disk.free_bytes()
     assert len(listed) == 2
+
+
+def test_cached_size_of_the_engine_directory_is_renewed_when_a_small_disk_fills_quickly(
+    tmp_path, monkeypatch
+):
+    space = SimpleNamespace(f_bavail=100, f_frsize=1_000_000)
+    monkeypatch.setattr(os, "statvfs", lambda path: space)
+    monkeypatch.setattr("time.monotonic", lambda: 0.0)
+    (tmp_path / "engine").mkdir()
+    disk = OsDisk(str(tmp_path / "log"), reserve_for=str(tmp_path / "engine"))
+    assert disk.free_bytes() == 100_000_000
+    (tmp_path / "engine" / "1.sst").write_bytes(bytes(5_000_000))
+    space.f_bavail -= 5
+    assert disk.free_bytes() == 90_000_000

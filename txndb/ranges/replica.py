@@ -14,6 +14,7 @@ It does not persist, send or wait. Driven by `txndb.cluster.replicas.store`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar, TypeVarTuple
 
@@ -59,7 +60,8 @@ from txndb.ranges.processor_time import ProcessorTime
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
-from txndb.resources.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
+from txndb.resources.limits import APPLY_ENTRIES_MAX, LOG_ROOM_BYTES_MIN, PAGE_CACHE_BYTES_MIN
+from txndb.storage import mvcc
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -76,10 +78,15 @@ _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
 _NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
+ENGINE_COPIES = 2
+"""Data in the engine needs as much disk space again for its compaction."""
+ENTRY_COPIES = 1 + ENGINE_COPIES
+"""The data of an entry is also stored in the Raft log."""
 STAGED_COPIES = 2
 """A staged part is stored in the Raft log and in the engine."""
 RESOLVED_COPIES = 2
-"""Resolving a part writes the new versions, and moves those that they supersede."""
+"""Resolving a part writes the new versions, and moves those that they supersede. It needs more space if the superseded
+ones are larger, as in a DELETE."""
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
 
@@ -121,11 +128,14 @@ def stores_statistics(command: Command) -> bool:
 class NodeResources:
     """The disk status, peer status and page cache that all replicas on a node share.
 
-    The store updates the status when it checks the disk (P1).
+    The store updates the status when it checks the disk (P1). Between two checks, new data is charged against the
+    space that was free, because a fast load could otherwise fill the disk to the last byte.
     """
 
     __slots__ = (
+        "_charged_bytes_max",
         "absent",
+        "charged_bytes",
         "contention",
         "for_catalog",
         "for_entries",
@@ -148,6 +158,9 @@ class NodeResources:
         self.for_entries = True
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
         a node that filled its last byte could not restart."""
+        self.charged_bytes = 0
+        """The disk space that all data accepted since the node's start was expected to take."""
+        self._charged_bytes_max = sys.maxsize
         self.full_peers: set[NodeId] = set()
         """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
@@ -166,6 +179,20 @@ class NodeResources:
         """The nodes that should not lead, which may include this one (`txndb.cluster.placement.fitness`)."""
         self.leases_lost = 0
         """How many leases have ended on this node other than by a transfer."""
+
+    def charge_disk(self, size_bytes: int) -> None:
+        """Account for the disk space that accepted data will take, and refuse more if too little is left."""
+        self.charged_bytes += size_bytes
+        free_bytes = self._charged_bytes_max - self.charged_bytes
+        if free_bytes < LOG_ROOM_BYTES_MIN:
+            self.for_proposals = False
+            if free_bytes < LOG_ROOM_BYTES_MIN // 2:
+                self.for_entries = False
+
+    def limit_charges(self, charged_bytes_max: int) -> None:
+        """Set the value of `charged_bytes` at which no disk space would be left."""
+        self._charged_bytes_max = charged_bytes_max
+        self.charge_disk(0)
 
     def note_fitness(self, node: NodeId, *, is_hanging: bool, is_unfit: bool) -> None:
         """Record whether a node's disk hangs, and whether it should not lead."""
@@ -234,10 +261,12 @@ class Replica:
         full = self._room.full_peers
         return not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
 
-    def _reserve_disk_space(self, part_bytes: int) -> None:
+    def _reserve_disk_space(self, command: PrepareCommand, part_bytes: int) -> None:
         """Raise `DiskFullError` unless every replica that will store a staged part can also resolve it (W4)."""
         room = self._room
         needed_bytes = (STAGED_COPIES + RESOLVED_COPIES) * part_bytes
+        if self.state is not None:
+            needed_bytes += max(0, mvcc.superseded_bytes(self.state.engine, command.writes) - part_bytes)
         nodes = [
             node
             for node in map(node_of, self.raft.config.members)
@@ -267,10 +296,11 @@ class Replica:
             and brings_data(command)
             and not is_full
         ):
-            self._reserve_disk_space(len(data))
+            self._reserve_disk_space(command, len(data))
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
         self.proposed_bytes += len(data)
+        room.charge_disk(ENTRY_COPIES * len(data))
         if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
             pause_us = len(data) * 1_000_000 // self.pace_bytes_per_s
             self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)

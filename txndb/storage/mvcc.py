@@ -57,6 +57,9 @@ a single row may take a millisecond.
 FEW_KEYS: Final = 256
 """More keys than this are read with one cursor, which passes over many absent keys with a single seek."""
 
+SAMPLE_EVERY: Final = 61
+"""`superseded_bytes` reads one in this many keys. The number is prime, because sizes often alternate."""
+
 TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
 _NO_VERSION: Final = stamp_of(0)
@@ -150,6 +153,13 @@ def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], t
     """Add a version at `ts` to `batch` for each (key, value) in `writes`. A value of None writes a tombstone."""
     ops = versions(writes, ts)
     batch.add(ops, sum([len(key) + len(value) for _, key, value in ops]))
+
+
+def superseded_bytes(engine: VersionedEngine, writes: Sequence[tuple[bytes, bytes | None]]) -> int:
+    """Estimate the size of the live rows that these writes would move to the history."""
+    live_keys = [LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01" for key, _ in writes[::SAMPLE_EVERY]]
+    sampled_bytes = sum(len(engine.physical.get(live_key) or b"") for live_key in live_keys)
+    return sampled_bytes * len(writes) // max(1, len(live_keys))
 
 
 # ---- points --------------------------------------------------------------------------------------------------------

@@ -78,6 +78,8 @@ class VersionedEngine:
         self.recent_changes = RecentChanges(self.dispatcher)
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
         """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
+        self.moved_bytes = 0
+        """The total size of the live rows that writes have moved to the history since the store was opened."""
         self.deletions = RecentDeletions(int.from_bytes(physical.get(_DELETED_TS_KEY) or b"", "big"))
 
     # ---- reading
@@ -210,6 +212,7 @@ class VersionedEngine:
                 history_ops.append((PUT, key, stored))
                 live_ops.append((PUT, live_key, IN_HISTORY))
         batch.add(live_ops, moved_bytes)
+        self.moved_bytes += moved_bytes
         if deleted_keys:
             self._record_deletions(batch, deleted_keys, timestamp_of(min(tombstone_stamps)))
 

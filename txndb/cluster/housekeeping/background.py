@@ -44,7 +44,7 @@ DISK_S = 1.0
 DECISION_TIMEOUT_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
 FULL_DISK_GC_EVERY_US = 10_000_000
-"""How often a node with a full disk looks for garbage."""
+"""How often a node looks for garbage while its own disk or that of a peer is full."""
 
 
 class BackgroundTasks:
@@ -101,6 +101,8 @@ class BackgroundTasks:
         store = self._node.store
         self._node.loop_watch.on_tick()
         store.disk.on_tick()
+        store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
+        store.capacity.charge_moved_rows()
         store.capacity.check_engine(TICK_S, store.leaders)
         store.flush_loop.tick()
         self._node.routes.on_tick()
@@ -287,11 +289,12 @@ class BackgroundTasks:
             self._node.spawn(self._node.store.compactor.compact(), "compact")
 
     def _start_disk_check(self) -> None:
-        if not self._node.store.disk.is_hanging:
-            self._node.spawn(self._node.store.capacity.check_disk(), "disk")
-        self._node.store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
+        store = self._node.store
+        if not store.disk.is_hanging:
+            self._node.spawn(store.capacity.check_disk(store.flush_loop.awake), "disk")
         now_us = self._node.env.time.monotonic_us()
-        if not self._node.store.capacity.has_room and now_us - self._collected_us >= FULL_DISK_GC_EVERY_US:
+        lacks_space = not store.capacity.has_room or store.resources.full_peers
+        if lacks_space and now_us - self._collected_us >= FULL_DISK_GC_EVERY_US:
             self._collect()
 
     # -- draining ------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.wire.envelopes import Chain
+from txndb.ranges.replica import ENGINE_COPIES
 from txndb.storage.engine import WriteBatch
 
 GATHERED_BYTES_MAX = 1024 * 1024
@@ -155,6 +156,7 @@ class SnapshotReceiver:
         slot = transfer.slot
         incoming = transfer.incoming
         incoming.take(chunk)
+        store.resources.charge_disk(ENGINE_COPIES * len(chunk))
         transfer.heard_us = self._now_us()
         if not incoming.in_place and self._stays_in_memory(transfer):
             return True

@@ -21,6 +21,8 @@ class Part(NamedTuple):
     size_bytes: int
     writes: Sequence[Write] | None
     """The writes in key order, or None for a staged part, whose writes are only in the engine (W3)."""
+    superseded_bytes: int = 0
+    """For a staged part, the estimated size of the rows that resolving it moves to the history (W4)."""
 
     @property
     def known_keys(self) -> Sequence[bytes]:
@@ -66,11 +68,11 @@ class PreparedAttempt:
         """Iterate over the written keys, but only over the first and the last of each staged part."""
         return chain.from_iterable(part.known_keys for part in self.parts.values())
 
-    def add(self, number: int, writes: Sequence[Write], size_bytes: int) -> None:
+    def add(self, number: int, writes: Sequence[Write], size_bytes: int, superseded_bytes: int = 0) -> None:
         """Add or replace a part, whose record has the given size."""
         # Python's garbage collector would scan a list repeatedly.
         kept_writes = None if self.is_staged else tuple(writes)
-        self.parts[number] = Part(writes[0][0], writes[-1][0], size_bytes, kept_writes)
+        self.parts[number] = Part(writes[0][0], writes[-1][0], size_bytes, kept_writes, superseded_bytes)
 
     def fix(self, bound: Timestamp) -> None:
         """Set the lowest commit timestamp after all parts are prepared. From then on, readers at or above it wait."""

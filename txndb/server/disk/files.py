@@ -23,6 +23,8 @@ RESERVE_BYTES_MAX: Final = 1024**3
 RESERVE_AGE_S_MAX: Final = 0.25
 """The size of the engine's files is cached this long: the log checks free space whenever it grows, and there may be
 thousands of files."""
+RESERVE_ERROR_BYTES_MAX: Final = 4 * 1024 * 1024
+"""On a disk with little space, the size is measured sooner if this much has been written."""
 
 
 class OsFile:
@@ -74,6 +76,7 @@ class OsDisk:
         self._reserve_for = reserve_for
         self._reserve_bytes = 0
         self._measured_s = -math.inf
+        self._stale_below_bytes = 0
         if not os.path.isdir(self._path):
             os.makedirs(self._path, mode=0o700, exist_ok=True)
             sync_directory(os.path.dirname(self._path))
@@ -99,15 +102,19 @@ class OsDisk:
 
     def free_bytes(self) -> int:
         now_s = time.monotonic()
-        if not 0 <= now_s - self._measured_s < RESERVE_AGE_S_MAX:
+        stat = os.statvfs(self._path)
+        available_bytes = stat.f_bavail * stat.f_frsize
+        if available_bytes < self._stale_below_bytes or not 0 <= now_s - self._measured_s < RESERVE_AGE_S_MAX:
             try:
                 self._reserve_bytes = min(self._measure_reserve(), RESERVE_BYTES_MAX)
                 self._measured_s = now_s
+                self._stale_below_bytes = min(
+                    available_bytes - RESERVE_ERROR_BYTES_MAX, 2 * RESERVE_BYTES_MAX
+                )
             except OSError as error:  # Without a free descriptor, the last measurement has to do (rule A5).
                 if error.errno not in (errno.EMFILE, errno.ENFILE):
                     raise
-        stat = os.statvfs(self._path)
-        return stat.f_bavail * stat.f_frsize - self._reserve_bytes
+        return available_bytes - self._reserve_bytes
 
     def _measure_reserve(self) -> int:
         if not self._reserve_for:

@@ -162,9 +162,10 @@ class ReplicaLog:
             result.append(entry)
         return result
 
-    def log_bytes(self) -> int:
-        """Return the total size of the log's entries."""
-        return sum(word & 0xFFFFFFFF for word in self._spot) + RECORD_BYTES * len(self._spot)
+    def log_bytes(self, after: int = 0) -> int:
+        """Return the total size of the log's entries that follow the index `after`."""
+        spots = self._spot[max(0, after + 1 - self._start) :]
+        return sum(word & 0xFFFFFFFF for word in spots) + RECORD_BYTES * len(spots)
 
     def longest_tail(self, bytes_max: int) -> int:
         """Return the lowest index such that the entries from there to the end of the log take at most `bytes_max`

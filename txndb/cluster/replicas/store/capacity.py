@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
+from txndb.cluster.replicas.store.slots import Slot
 from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.command import decode_command
 from txndb.ranges.replica import (
+    ENTRY_COPIES,
     RESOLVED_COPIES,
     NodeResources,
     Replica,
@@ -16,7 +18,7 @@ from txndb.ranges.replica import (
     changes_catalog,
     stores_statistics,
 )
-from txndb.resources.limits import LATE_STATISTICS_BYTES_MAX, LOG_ROOM_BYTES_MIN
+from txndb.resources.limits import LATE_STATISTICS_BYTES_MAX, LOG_RESERVE_BYTES, LOG_ROOM_BYTES_MIN
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
 
@@ -42,6 +44,12 @@ class Capacity:
         `refuses`).
         """
         self.free_bytes = env.log_disk.free_bytes()
+        self._measured_charges = 0
+        """The value of `NodeResources.charged_bytes` when `free_bytes` was measured."""
+        self._charged_moved_bytes = 0
+        self._logged_status = (True, True)
+        # Until its first check, a node may write a little even to a full disk, so that it can start.
+        resources.limit_charges(max(self.free_bytes, LOG_ROOM_BYTES_MIN + LOG_RESERVE_BYTES))
         self.stored_bytes = engine.disk_bytes()
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
@@ -65,14 +73,29 @@ class Capacity:
 
     def unreserved_bytes(self, replicas: Iterable[Replica]) -> int:
         """Return the disk space that is left for new data, once all prepared writes are resolved (W4)."""
-        prepared_bytes = sum(
-            part.size_bytes
+        return max(0, self._estimate_free_bytes() - LOG_ROOM_BYTES_MIN - self._bytes_to_resolve(replicas))
+
+    def _bytes_to_resolve(self, replicas: Iterable[Replica]) -> int:
+        """Return the disk space that resolving all prepared writes takes."""
+        parts = [
+            part
             for replica in replicas
             if replica.state is not None
             for prepared in replica.state.prepares.values()
             for part in prepared.parts.values()
-        )
-        return max(0, self.free_bytes - LOG_ROOM_BYTES_MIN - RESOLVED_COPIES * prepared_bytes)
+        ]
+        prepared_bytes = sum(part.size_bytes for part in parts)
+        excess_bytes = sum(max(0, part.superseded_bytes - part.size_bytes) for part in parts)
+        # The superseded rows are compressed on disk, so their copies take no more space than the whole store.
+        return RESOLVED_COPIES * prepared_bytes + min(excess_bytes, self.stored_bytes)
+
+    def admit(self, entries: Sequence[Entry]) -> bool:
+        """Return whether a follower may append these entries, and charge them against the free disk space if so."""
+        if not self.takes_data and self.refuses(entries):
+            return False
+        for entry in entries:
+            self._resources.charge_disk(ENTRY_COPIES * len(entry.data))
+        return True
 
     def refuses(self, entries: Iterable[Entry]) -> bool:
         """Return whether a node that accepts no new data must drop these Raft entries.
@@ -95,6 +118,15 @@ class Capacity:
         self._statistics_room -= size
         return False
 
+    def charge_moved_rows(self) -> None:
+        """Charge the rows that the engine has moved to the history since the last call against the free disk space.
+
+        The size of an entry does not show them, and for a DELETE they are most of what is written.
+        """
+        moved_bytes = self._engine.moved_bytes
+        self._resources.charge_disk(moved_bytes - self._charged_moved_bytes)
+        self._charged_moved_bytes = moved_bytes
+
     def check_engine(self, period_s: float, leaders: Callable[[], Iterable[Replica]]) -> None:
         """Check whether the storage engine has fallen behind on writes, and stall new writes if so.
 
@@ -110,32 +142,53 @@ class Capacity:
             if replica.leaseholder is not None:
                 replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
 
-    async def check_disk(self) -> None:
+    async def check_disk(self, awake: Iterable[Slot] = ()) -> None:
         """Measure the free disk space, and update whether the node accepts proposals and Raft entries (P1).
 
         Proposals are refused first, before the log needs its reserved space. A reserve that has been used is refilled.
+        The space that the replicas in `awake` still need for data that they have accepted does not count as free.
         """
+        self._log_change()
+        room = self._resources
+        charged_bytes = room.charged_bytes
+        slots = [slot for slot in awake if not slot.gone]
+        pending_bytes = ENTRY_COPIES * sum(map(_unapplied_bytes, slots))
+        pending_bytes += self._bytes_to_resolve(slot.replica for slot in slots)
         try:
             await self._disk.log_io.run(self._log.refill_reserve)
-            for_proposals, for_entries, self.free_bytes = await self._disk.log_io.run(
+            room.for_proposals, room.for_entries, self.free_bytes = await self._disk.log_io.run(
                 lambda: (self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes())
             )
         except OSError as error:
             self._env.fatal(error)
             return
+        self._measured_charges = charged_bytes
+        room.limit_charges(charged_bytes + self.free_bytes - pending_bytes)
         self.stored_bytes = self._engine.disk_bytes()
-        room = self._resources
-        if for_entries:
+        if room.for_entries:
             self._statistics_room = LATE_STATISTICS_BYTES_MAX
-        if (for_proposals, for_entries) != (room.for_proposals, room.for_entries):
-            room.for_proposals = for_proposals
-            room.for_entries = for_entries
-            if for_proposals:
-                self._env.event("disk: space is available again")
-            elif for_entries:
-                self._env.event(
-                    f"disk: nearly full ({self.free_bytes >> 20}MB free); this node refuses new data, "
-                    "and its range leases move to nodes with free space"
-                )
-            else:
-                self._env.event("disk: full; this node's replicas fall behind until space is freed")
+        self._log_change()
+
+    def _estimate_free_bytes(self) -> int:
+        return self.free_bytes - (self._resources.charged_bytes - self._measured_charges)
+
+    def _log_change(self) -> None:
+        """Write to the node's log if the disk's status has changed."""
+        status = (self.has_room, self.takes_entries)
+        if status == self._logged_status:
+            return
+        self._logged_status = status
+        if self.has_room:
+            self._env.event("disk: space is available again")
+        elif self.takes_entries:
+            self._env.event(
+                f"disk: nearly full ({self._estimate_free_bytes() >> 20}MB free); this node refuses new data, "
+                "and its range leases move to nodes with free space"
+            )
+        else:
+            self._env.event("disk: full; this node's replicas fall behind until space is freed")
+
+
+def _unapplied_bytes(slot: Slot) -> int:
+    state = slot.replica.state
+    return 0 if state is None else slot.log.log_bytes(after=state.applied_index)

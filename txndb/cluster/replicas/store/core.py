@@ -223,11 +223,7 @@ class Store:
         slot = self.lifecycle.find_or_create(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `SnapshotInstaller.offer`, when their data has arrived
-        if (
-            not self.capacity.takes_data
-            and isinstance(message, Append)
-            and self.capacity.refuses(message.entries)
-        ):
+        if isinstance(message, Append) and not self.capacity.admit(message.entries):
             return
         if slot.replica.state is None and self._right_halves.drops_early_append(slot, message):
             return
