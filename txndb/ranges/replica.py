@@ -14,7 +14,6 @@ It does not persist, send or wait. Driven by `txndb.cluster.replicas.store`.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar, TypeVarTuple
 
@@ -60,7 +59,7 @@ from txndb.ranges.processor_time import ProcessorTime
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
-from txndb.resources.limits import APPLY_ENTRIES_MAX, LOG_ROOM_BYTES_MIN, PAGE_CACHE_BYTES_MIN
+from txndb.resources.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
 from txndb.storage import mvcc
 
 T = TypeVar("T")
@@ -87,6 +86,9 @@ STAGED_COPIES = 2
 RESOLVED_COPIES = 2
 """Resolving a part writes the new versions, and moves those that they supersede. It needs more space if the superseded
 ones are larger, as in a DELETE."""
+FOLLOWER_CHARGE_BYTES_MIN = 8 * 1024
+"""Proposals that take less disk space cannot use up a follower's margin between two of its reports."""
+FOLLOWER_REPORT_US = 1_000_000
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
 
@@ -128,14 +130,13 @@ def stores_statistics(command: Command) -> bool:
 class NodeResources:
     """The disk status, peer status and page cache that all replicas on a node share.
 
-    The store updates the status when it checks the disk (P1). Between two checks, new data is charged against the
-    space that was free, because a fast load could otherwise fill the disk to the last byte.
+    The store updates the status when it checks the disk (P1).
     """
 
     __slots__ = (
-        "_charged_bytes_max",
         "absent",
-        "charged_bytes",
+        "awaits_disk_check",
+        "charge_disk",
         "contention",
         "for_catalog",
         "for_entries",
@@ -158,9 +159,10 @@ class NodeResources:
         self.for_entries = True
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
         a node that filled its last byte could not restart."""
-        self.charged_bytes = 0
-        """The disk space that all data accepted since the node's start was expected to take."""
-        self._charged_bytes_max = sys.maxsize
+        self.charge_disk: Callable[[int], None] = lambda size_bytes: None
+        """Tells the store how much disk space a proposal will take."""
+        self.awaits_disk_check = False
+        """Whether new writes must wait, because those accepted since the last check may have used up the room."""
         self.full_peers: set[NodeId] = set()
         """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
@@ -179,20 +181,6 @@ class NodeResources:
         """The nodes that should not lead, which may include this one (`txndb.cluster.placement.fitness`)."""
         self.leases_lost = 0
         """How many leases have ended on this node other than by a transfer."""
-
-    def charge_disk(self, size_bytes: int) -> None:
-        """Account for the disk space that accepted data will take, and refuse more if too little is left."""
-        self.charged_bytes += size_bytes
-        free_bytes = self._charged_bytes_max - self.charged_bytes
-        if free_bytes < LOG_ROOM_BYTES_MIN:
-            self.for_proposals = False
-            if free_bytes < LOG_ROOM_BYTES_MIN // 2:
-                self.for_entries = False
-
-    def limit_charges(self, charged_bytes_max: int) -> None:
-        """Set the value of `charged_bytes` at which no disk space would be left."""
-        self._charged_bytes_max = charged_bytes_max
-        self.charge_disk(0)
 
     def note_fitness(self, node: NodeId, *, is_hanging: bool, is_unfit: bool) -> None:
         """Record whether a node's disk hangs, and whether it should not lead."""
@@ -261,12 +249,35 @@ class Replica:
         full = self._room.full_peers
         return not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
 
-    def _reserve_disk_space(self, command: PrepareCommand, part_bytes: int) -> None:
-        """Raise `DiskFullError` unless every replica that will store a staged part can also resolve it (W4)."""
+    def _excess_bytes(self, command: Command, size_bytes: int) -> int:
+        """Return by how much the rows that a command supersedes are larger than the command."""
+        if self.state is None or not isinstance(command, OnePhaseCommand | PrepareCommand):
+            return 0
+        return max(0, mvcc.superseded_bytes(self.state.engine, command.writes) - size_bytes)
+
+    def _charge_followers(self, size_bytes: int, now_us: int) -> None:
+        """Deduct a proposal from the disk space that the followers have reported.
+
+        If no quorum has room for more, pause writes until the next reports. Entries that most replicas drop would block
+        the log, and with it the statements that free space.
+        """
+        room = self._room.staging_room
+        config = self.raft.config
+        followers = [node_of(member) for member in config.members if member != self.replica_id]
+        for node in room.keys() & followers:
+            room[node] -= size_bytes
+        short = [node for node in followers if room.get(node, 0) < 0]
+        holder = self.leaseholder
+        if (
+            short
+            and holder is not None
+            and not quorum.holds(config, lambda voter: node_of(voter) not in short)
+        ):
+            holder.writes_from_us = max(holder.writes_from_us, now_us + FOLLOWER_REPORT_US)
+
+    def _reserve_disk_space(self, needed_bytes: int) -> None:
+        """Raise `DiskFullError` unless every replica that will store a prepared part can also resolve it (W4)."""
         room = self._room
-        needed_bytes = (STAGED_COPIES + RESOLVED_COPIES) * part_bytes
-        if self.state is not None:
-            needed_bytes += max(0, mvcc.superseded_bytes(self.state.engine, command.writes) - part_bytes)
         nodes = [
             node
             for node in map(node_of, self.raft.config.members)
@@ -290,20 +301,25 @@ class Replica:
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: writes are refused until space is freed")
         data = encode_command(command)
-        if (
+        excess_bytes = self._excess_bytes(command, len(data))
+        reserves_space = (
             type(command) is PrepareCommand
-            and command.bound == UNBOUNDED
+            and (command.bound == UNBOUNDED or excess_bytes > 0)
             and brings_data(command)
             and not is_full
-        ):
-            self._reserve_disk_space(command, len(data))
+        )
+        if reserves_space:
+            self._reserve_disk_space((STAGED_COPIES + RESOLVED_COPIES) * len(data) + excess_bytes)
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
         self.proposed_bytes += len(data)
-        room.charge_disk(ENTRY_COPIES * len(data))
         if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
             pause_us = len(data) * 1_000_000 // self.pace_bytes_per_s
             self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)
+        disk_bytes = ENTRY_COPIES * len(data) + ENGINE_COPIES * excess_bytes
+        room.charge_disk(disk_bytes)
+        if disk_bytes >= FOLLOWER_CHARGE_BYTES_MIN and not reserves_space and not is_full:
+            self._charge_followers(disk_bytes, now_us)
         self.out.append(RAFT_READY)
         return index
 
@@ -530,6 +546,7 @@ class Replica:
                 compile_program=self._compile,
                 lru=self._room.pages,
             )
+            self.leaseholder.hold_writes_while(lambda: self._room.awaits_disk_check)
 
     def _pace_applies(self, state: RangeState) -> None:
         """Apply only a few entries at a time while each of them may resolve a part of a large transaction."""

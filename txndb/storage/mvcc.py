@@ -25,6 +25,7 @@ timestamps.
 from __future__ import annotations
 
 import sys
+import zlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -39,7 +40,14 @@ from txndb.errors import CorruptionError
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.resources.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
 from txndb.storage.engine import PUT, Cursor, Op, Pair, Reader, WriteBatch
-from txndb.storage.versioned import IN_HISTORY, VersionedEngine, stamp_of, timestamp_of, versions_end
+from txndb.storage.versioned import (
+    IN_HISTORY,
+    LIVE_VALUE_BYTES_MAX,
+    VersionedEngine,
+    stamp_of,
+    timestamp_of,
+    versions_end,
+)
 
 WALK_MAX: Final = 8
 """How many unneeded versions of one key a walk of the history steps over before it seeks past them."""
@@ -57,6 +65,7 @@ a single row may take a millisecond.
 FEW_KEYS: Final = 256
 """More keys than this are read with one cursor, which passes over many absent keys with a single seek."""
 
+SUPERSEDED_BYTES_MIN: Final = 64 * 1024
 SAMPLE_EVERY: Final = 61
 """`superseded_bytes` reads one in this many keys. The number is prime, because sizes often alternate."""
 
@@ -156,10 +165,20 @@ def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], t
 
 
 def superseded_bytes(engine: VersionedEngine, writes: Sequence[tuple[bytes, bytes | None]]) -> int:
-    """Estimate the size of the live rows that these writes would move to the history."""
+    """Estimate the disk space for the live rows that these writes would move to the history. Return 0 if it is below
+    `SUPERSEDED_BYTES_MIN`.
+    """
+    if len(writes) * LIVE_VALUE_BYTES_MAX < SUPERSEDED_BYTES_MIN:
+        return 0
     live_keys = [LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01" for key, _ in writes[::SAMPLE_EVERY]]
-    sampled_bytes = sum(len(engine.physical.get(live_key) or b"") for live_key in live_keys)
-    return sampled_bytes * len(writes) // max(1, len(live_keys))
+    sample = b"".join(engine.physical.get(live_key) or b"" for live_key in live_keys)
+    size_bytes = len(sample) * len(writes) // len(live_keys)
+    if size_bytes >= SUPERSEDED_BYTES_MIN:
+        # With fixed codes and a window of one block, zlib resembles RocksDB's LZ4. Its result is doubled as a margin.
+        compressor = zlib.compressobj(level=1, wbits=12, strategy=zlib.Z_FIXED)
+        compressed = compressor.compress(sample) + compressor.flush()
+        size_bytes = min(size_bytes, size_bytes * 2 * len(compressed) // len(sample))
+    return size_bytes if size_bytes >= SUPERSEDED_BYTES_MIN else 0
 
 
 # ---- points --------------------------------------------------------------------------------------------------------

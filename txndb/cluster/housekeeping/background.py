@@ -103,6 +103,8 @@ class BackgroundTasks:
         store.disk.on_tick()
         store.resources.for_catalog = self._node.version_in_use >= Since.DISK_RESERVE
         store.capacity.charge_moved_rows()
+        if store.capacity.is_check_due:
+            self._start_disk_check()
         store.capacity.check_engine(TICK_S, store.leaders)
         store.flush_loop.tick()
         self._node.routes.on_tick()

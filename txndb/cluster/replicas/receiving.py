@@ -156,7 +156,7 @@ class SnapshotReceiver:
         slot = transfer.slot
         incoming = transfer.incoming
         incoming.take(chunk)
-        store.resources.charge_disk(ENGINE_COPIES * len(chunk))
+        store.capacity.charge(ENGINE_COPIES * len(chunk))
         transfer.heard_us = self._now_us()
         if not incoming.in_place and self._stays_in_memory(transfer):
             return True

@@ -161,7 +161,7 @@ def _admit(
     if parts.leadership.config_index() > parts.state.applied_index:
         # The command would be rejected behind that entry (C1), and a lease transfer meanwhile would drop its locks.
         return parts.waits.for_descriptor(handle, request)
-    if parts.throttle.until_us and parts.throttle.park_if_paused(handle, request):
+    if parts.throttle.park_if_paused(handle, request):
         return DEFERRED
 
     if isinstance(request, api.Prepare) and request.staged:

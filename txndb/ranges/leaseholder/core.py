@@ -379,6 +379,10 @@ class Leaseholder:
     def writes_from_us(self, until_us: int) -> None:
         self._throttle.until_us = until_us
 
+    def hold_writes_while(self, condition: Callable[[], bool]) -> None:
+        """Make new writes wait whenever `condition` is true."""
+        self._throttle.is_held = condition
+
     # -- the liveness of gateways ----------------------------------------------------------------------------
 
     def gateways_to_ask(self, now_us: int, *, late: bool) -> tuple[list[LockEntry], list[AttemptId]]:

@@ -86,17 +86,13 @@ class RangeState:
             if number == keys.BOUND_PART:
                 prepared.fix(record.bound)
             else:
-                self._add_part(prepared, number, record.writes, len(value))
+                prepared.add(
+                    number, record.writes, len(value), mvcc.superseded_bytes(self.engine, record.writes)
+                )
         prefix = keys.decision_prefix(self.range_id)
         for _, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
             decision = read_decision(value)
             self.decisions[decision.attempt] = decision
-
-    def _add_part(
-        self, prepared: PreparedAttempt, number: int, writes: Sequence[Write], size_bytes: int
-    ) -> None:
-        superseded_bytes = mvcc.superseded_bytes(self.engine, writes) if prepared.is_staged else 0
-        prepared.add(number, writes, size_bytes, superseded_bytes)
 
     @classmethod
     def load(cls, engine: VersionedEngine, range_id: RangeId) -> RangeState | None:
@@ -206,7 +202,7 @@ class RangeState:
         key = keys.prepare_key(self.range_id, prepared.txn.attempt, number)
         value = encode_record(prepared.record(writes))
         batch.put(key, value)
-        self._add_part(prepared, number, writes, len(value))
+        prepared.add(number, writes, len(value), mvcc.superseded_bytes(self.engine, writes))
         self._fresh_parts[key] = writes
         if prepared.is_staged:
             self._count_growth(-len(value))  # The range grows only when the part is resolved.

@@ -22,7 +22,7 @@ class Part(NamedTuple):
     writes: Sequence[Write] | None
     """The writes in key order, or None for a staged part, whose writes are only in the engine (W3)."""
     superseded_bytes: int = 0
-    """For a staged part, the estimated size of the rows that resolving it moves to the history (W4)."""
+    """The estimated size of the rows that resolving the part moves to the history (W4)."""
 
     @property
     def known_keys(self) -> Sequence[bytes]:

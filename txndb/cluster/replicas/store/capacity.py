@@ -1,8 +1,13 @@
-"""Decides whether a store accepts new data: its disk must have room, and its engine must keep up (rule P1)."""
+"""Decides whether a store accepts new data: its disk must have room, and its engine must keep up (rule P1).
+
+A fast load could fill a disk between two measurements, so accepted data is charged against the space that was free. The
+charges are pessimistic. When they use up that space, writes therefore only pause, and a new measurement decides.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 from txndb.cluster.environment import Environment
 from txndb.cluster.replicas.store.disk_watch import DiskWatch
@@ -10,6 +15,7 @@ from txndb.cluster.replicas.store.slots import Slot
 from txndb.raft.types import KIND_NORMAL, Entry
 from txndb.ranges.command import decode_command
 from txndb.ranges.replica import (
+    ENGINE_COPIES,
     ENTRY_COPIES,
     RESOLVED_COPIES,
     NodeResources,
@@ -21,6 +27,10 @@ from txndb.ranges.replica import (
 from txndb.resources.limits import LATE_STATISTICS_BYTES_MAX, LOG_RESERVE_BYTES, LOG_ROOM_BYTES_MIN
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
+
+ENTRY_ROOM_BYTES_MIN: Final = LOG_ROOM_BYTES_MIN // 2
+SHORT_US_MAX: Final = 2_000_000
+"""If data that is not applied or resolved claims the free space for this long, the disk counts as full."""
 
 
 class Capacity:
@@ -44,12 +54,17 @@ class Capacity:
         `refuses`).
         """
         self.free_bytes = env.log_disk.free_bytes()
+        self._charged_bytes = 0
+        """The disk space that all data accepted since the node's start was expected to take."""
         self._measured_charges = 0
-        """The value of `NodeResources.charged_bytes` when `free_bytes` was measured."""
+        """The value of `_charged_bytes` when `free_bytes` was measured."""
         self._charged_moved_bytes = 0
-        self._logged_status = (True, True)
         # Until its first check, a node may write a little even to a full disk, so that it can start.
-        resources.limit_charges(max(self.free_bytes, LOG_ROOM_BYTES_MIN + LOG_RESERVE_BYTES))
+        self._expected_free_bytes = max(self.free_bytes, LOG_ROOM_BYTES_MIN + LOG_RESERVE_BYTES)
+        """The space that should be left when all accepted data is applied and resolved."""
+        self._short_since_us: int | None = None
+        self._running_checks = 0
+        resources.charge_disk = self.charge
         self.stored_bytes = engine.disk_bytes()
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
@@ -71,9 +86,15 @@ class Capacity:
         """Whether followers on this node accept snapshots, and entries with data."""
         return self._resources.for_entries and not self.is_stalled
 
+    @property
+    def is_check_due(self) -> bool:
+        """Whether the charges suggest that the disk's status has changed, and no check is running."""
+        needed_bytes = LOG_ROOM_BYTES_MIN if self.has_room else ENTRY_ROOM_BYTES_MIN
+        return self._expected_free_bytes < needed_bytes and self.takes_entries and not self._running_checks
+
     def unreserved_bytes(self, replicas: Iterable[Replica]) -> int:
         """Return the disk space that is left for new data, once all prepared writes are resolved (W4)."""
-        return max(0, self._estimate_free_bytes() - LOG_ROOM_BYTES_MIN - self._bytes_to_resolve(replicas))
+        return max(0, self._uncharged_bytes() - LOG_ROOM_BYTES_MIN - self._bytes_to_resolve(replicas))
 
     def _bytes_to_resolve(self, replicas: Iterable[Replica]) -> int:
         """Return the disk space that resolving all prepared writes takes."""
@@ -84,17 +105,27 @@ class Capacity:
             for prepared in replica.state.prepares.values()
             for part in prepared.parts.values()
         ]
-        prepared_bytes = sum(part.size_bytes for part in parts)
-        excess_bytes = sum(max(0, part.superseded_bytes - part.size_bytes) for part in parts)
-        # The superseded rows are compressed on disk, so their copies take no more space than the whole store.
-        return RESOLVED_COPIES * prepared_bytes + min(excess_bytes, self.stored_bytes)
+        return sum(
+            RESOLVED_COPIES * part.size_bytes + max(0, part.superseded_bytes - part.size_bytes)
+            for part in parts
+        )
+
+    def charge(self, size_bytes: int) -> None:
+        """Account for the disk space that accepted data will take, and pause writes if too little may be left."""
+        self._charged_bytes += size_bytes
+        self._expected_free_bytes -= size_bytes
+        self._hold_writes_if_short()
+
+    def _hold_writes_if_short(self) -> None:
+        self._resources.awaits_disk_check = self._expected_free_bytes < LOG_ROOM_BYTES_MIN and self.has_room
 
     def admit(self, entries: Sequence[Entry]) -> bool:
         """Return whether a follower may append these entries, and charge them against the free disk space if so."""
-        if not self.takes_data and self.refuses(entries):
+        is_short = self._expected_free_bytes < ENTRY_ROOM_BYTES_MIN
+        if (is_short or not self.takes_data) and self.refuses(entries):
             return False
         for entry in entries:
-            self._resources.charge_disk(ENTRY_COPIES * len(entry.data))
+            self.charge(ENTRY_COPIES * len(entry.data))
         return True
 
     def refuses(self, entries: Iterable[Entry]) -> bool:
@@ -119,12 +150,12 @@ class Capacity:
         return False
 
     def charge_moved_rows(self) -> None:
-        """Charge the rows that the engine has moved to the history since the last call against the free disk space.
+        """Charge the rows that the engine has moved to the history since the last call.
 
-        The size of an entry does not show them, and for a DELETE they are most of what is written.
+        A follower cannot tell those rows from an entry's size, and for a DELETE they are most of what is written.
         """
         moved_bytes = self._engine.moved_bytes
-        self._resources.charge_disk(moved_bytes - self._charged_moved_bytes)
+        self.charge(ENGINE_COPIES * (moved_bytes - self._charged_moved_bytes))
         self._charged_moved_bytes = moved_bytes
 
     def check_engine(self, period_s: float, leaders: Callable[[], Iterable[Replica]]) -> None:
@@ -146,43 +177,53 @@ class Capacity:
         """Measure the free disk space, and update whether the node accepts proposals and Raft entries (P1).
 
         Proposals are refused first, before the log needs its reserved space. A reserve that has been used is refilled.
-        The space that the replicas in `awake` still need for data that they have accepted does not count as free.
+        The replicas in `awake` stay charged for the data that they have yet to apply or resolve.
         """
-        self._log_change()
-        room = self._resources
-        charged_bytes = room.charged_bytes
+        charged_bytes = self._charged_bytes
         slots = [slot for slot in awake if not slot.gone]
         pending_bytes = ENTRY_COPIES * sum(map(_unapplied_bytes, slots))
         pending_bytes += self._bytes_to_resolve(slot.replica for slot in slots)
+        self._running_checks += 1
         try:
             await self._disk.log_io.run(self._log.refill_reserve)
-            room.for_proposals, room.for_entries, self.free_bytes = await self._disk.log_io.run(
+            for_proposals, for_entries, self.free_bytes = await self._disk.log_io.run(
                 lambda: (self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes())
             )
         except OSError as error:
             self._env.fatal(error)
             return
-        self._measured_charges = charged_bytes
-        room.limit_charges(charged_bytes + self.free_bytes - pending_bytes)
+        finally:
+            self._running_checks -= 1
         self.stored_bytes = self._engine.disk_bytes()
-        if room.for_entries:
+        self._measured_charges = charged_bytes
+        self._expected_free_bytes = self._uncharged_bytes() - pending_bytes
+        now_us = self._env.time.monotonic_us()
+        if self._expected_free_bytes >= LOG_ROOM_BYTES_MIN:
+            self._short_since_us = None
+        elif self._short_since_us is None:
+            self._short_since_us = now_us
+        elif now_us - self._short_since_us >= SHORT_US_MAX:
+            for_proposals = False
+            for_entries &= self._expected_free_bytes >= ENTRY_ROOM_BYTES_MIN
+        self._set_status(for_proposals=for_proposals, for_entries=for_entries)
+        self._hold_writes_if_short()
+
+    def _uncharged_bytes(self) -> int:
+        return self.free_bytes - (self._charged_bytes - self._measured_charges)
+
+    def _set_status(self, *, for_proposals: bool, for_entries: bool) -> None:
+        room = self._resources
+        if for_entries:
             self._statistics_room = LATE_STATISTICS_BYTES_MAX
-        self._log_change()
-
-    def _estimate_free_bytes(self) -> int:
-        return self.free_bytes - (self._resources.charged_bytes - self._measured_charges)
-
-    def _log_change(self) -> None:
-        """Write to the node's log if the disk's status has changed."""
-        status = (self.has_room, self.takes_entries)
-        if status == self._logged_status:
+        if (for_proposals, for_entries) == (room.for_proposals, room.for_entries):
             return
-        self._logged_status = status
+        room.for_proposals = for_proposals
+        room.for_entries = for_entries
         if self.has_room:
             self._env.event("disk: space is available again")
         elif self.takes_entries:
             self._env.event(
-                f"disk: nearly full ({self._estimate_free_bytes() >> 20}MB free); this node refuses new data, "
+                f"disk: nearly full ({max(0, self._expected_free_bytes) >> 20}MB free); this node refuses new data, "
                 "and its range leases move to nodes with free space"
             )
         else:
