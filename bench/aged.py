@@ -195,6 +195,7 @@ def main() -> None:
         running = [measure(node, table, query) for _, table, query in QUERIES]
         node.stop()
         cluster.restart(node)
+        settle([node.info.pid], quiet_s=1)
         restarted = [measure(node, table, query) for _, table, query in QUERIES]
     ratios = [[aged_ms / fresh_ms for fresh_ms, aged_ms in costs] for costs in (running, restarted)]
     lines = ["| Query | Fresh, ms | Aged, ms | Ratio | Ratio after a restart |", "|---" * 5 + "|"]
