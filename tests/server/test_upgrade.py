@@ -30,6 +30,7 @@ RELEASES = {
     13: "02d59365",
     14: "ae53ddc7",
     15: "94ab4caa",
+    16: "a940255f",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 

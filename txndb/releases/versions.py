@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.16.0"
+RELEASE: Final = "0.17.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 16
+BINARY_VERSION: Final = 17
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -201,3 +201,6 @@ class Since:
     """Users' range and multirange types are stored."""
     CATALOG_TYPE_COLUMNS: Final = 16
     """Columns may be declared as `regclass`, the similar types and `"char"`, and RESTORE renumbers their values."""
+
+    AMCHECK: Final = 17
+    """The extension amcheck."""
