@@ -16,7 +16,6 @@ from txndb.server.metrics import BY_SUBJECT, metric_type
 from txndb.shell.cli import main
 from txndb.sim.canaries import CANARIES
 from txndb.sql.catalog.parameters import SETTINGS, STORAGE_PARAMETERS
-from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.virtual import INTERNAL
 from txndb.sql.catalog.without_effect import declarations, is_setting_without_effect
 from txndb.sql.functions import registry
@@ -26,6 +25,7 @@ from txndb.sql.session.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.core import DEFINITIONS, format_type, type_extension
+from txndb.sql.types.postgres_versions import POSTGRES_15
 
 POSTGRESQL = "https://www.postgresql.org/docs/15"
 SUBJECTS = {

@@ -16,7 +16,6 @@ import pytest
 
 from tests.support.golden import check_golden_file
 from txndb.sql.catalog.parameters import SETTINGS
-from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_18
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
@@ -24,6 +23,7 @@ from txndb.sql.parse.ast.queries import Node
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
 from txndb.sql.system import catalog_functions, system_schemas
 from txndb.sql.system.relations import no_rows
+from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_18
 
 ROOT = Path(__file__).parents[2]
 SQL = ROOT / "txndb/sql"

@@ -46,6 +46,7 @@ ALIASES: Final = {
         "calls coerce collations domains expressions fields functions hypothetical inline_subqueries "
         "overloads row_subqueries srf subqueries subscripts user_aggregates variables void_params windows",
     ),
+    **_moved("txndb.sql.catalog", "txndb.sql.types", "postgres_versions"),
     **_moved(
         "txndb.sql.commands", "txndb.sql.workers", "backup_job compat concurrent_index job_runner restore_job"
     ),

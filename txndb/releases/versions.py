@@ -183,7 +183,7 @@ class Since:
     """A leaseholder reports no locked key as older than its GC threshold, below which deletions vanish (rule I1)."""
     SNAPSHOT_PARTITIONS: Final = 16
     """A protected timestamp may have its own end and list of tables, and all nodes know `txndb_key` (rule U7)."""
-    NEWER_EXPRESSIONS: Final = 16
+    EXPRESSIONS_OF_18: Final = 16
     """Stored definitions may use the functions, casts and query syntax that came with PostgreSQL 16 to 18."""
     POSTGRES_18_OBJECTS: Final = 16
     """Descriptors may have the properties that PostgreSQL 16 to 18 added (`ddl.newer_properties`)."""

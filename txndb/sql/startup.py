@@ -8,7 +8,6 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, RoleDesc, recorded
-from txndb.sql.catalog.postgres_versions import COMPATIBILITY
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
@@ -26,6 +25,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
 from txndb.sql.session.temporary import orphaned_schemas
 from txndb.sql.session.tenants import assign_tenant
+from txndb.sql.types.postgres_versions import COMPATIBILITY
 
 
 async def open_session(
@@ -71,7 +71,7 @@ async def open_session(
 def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:
     """Tell pg_dump and pg_dumpall, which print warnings, about the properties that their catalog does not show."""
     info = session.context.info
-    if info.postgres.major >= 18 or info.application_name not in ("pg_dump", "pg_dumpall"):
+    if info.postgres.has_catalog_of_18 or info.application_name not in ("pg_dump", "pg_dumpall"):
         return
     objects: list[Descriptor] = [*catalog.roles()]
     if info.application_name == "pg_dump":

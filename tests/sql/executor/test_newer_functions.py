@@ -97,7 +97,7 @@ GATED_QUERIES = (
 
 def test_definitions_cannot_use_newer_expressions_until_the_cluster_is_upgraded():
     async def run():
-        database = Database(version=Since.NEWER_EXPRESSIONS - 1)
+        database = Database(version=Since.EXPRESSIONS_OF_18 - 1)
         session = await database.session()
         assert (await outcome(session, "CREATE TABLE t (k uuid DEFAULT uuidv7())")).error == ""
         body = "CREATE OR REPLACE PROCEDURE p() BEGIN ATOMIC {}; END"
@@ -105,7 +105,7 @@ def test_definitions_cannot_use_newer_expressions_until_the_cluster_is_upgraded(
             assert (await outcome(session, query)).error == ""
             refused = await outcome(session, body.format(query))
             assert refused.error == "0A000" and "before all members" in refused.message, query
-        await database.upgrade(Since.NEWER_EXPRESSIONS)
+        await database.upgrade(Since.EXPRESSIONS_OF_18)
         for query in GATED_QUERIES:
             assert (await outcome(session, body.format(query))).error == ""
 

@@ -21,7 +21,6 @@ from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.definitions import Node, Reference, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.extensions import member_relation, schemas_before
-from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
@@ -33,6 +32,7 @@ from txndb.sql.plan.logical import ApplyKind, FromItem, Logical, Scan
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
+from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
 
 
 class ScopeColumn(msgspec.Struct):
@@ -307,11 +307,7 @@ class BindContext:
         If a built-in type has the same unqualified name, only schemas that take precedence over it are returned: none
         for a pg_catalog type, and those earlier in the search path for an extension's type.
         """
-        if (
-            len(parts) > 1
-            or not is_type_name(parts[0])
-            or yields_to_users(parts[0], self.info.postgres.major)
-        ):
+        if len(parts) > 1 or not is_type_name(parts[0]) or yields_to_users(parts[0], self.info.postgres):
             return self.schemas_of(parts, position)
         extension = TYPE_EXTENSIONS.get(parts[0].removeprefix("_"))
         return schemas_before(self.naming, extension, self.schemas_of(parts, position)) if extension else ()
@@ -362,7 +358,7 @@ class BindContext:
         names: set[str] = set()
         for table in tables:
             if isinstance(table.query, ast.Merge):
-                self.check_storable("MERGE in WITH", Since.NEWER_EXPRESSIONS)
+                self.check_storable("MERGE in WITH", Since.EXPRESSIONS_OF_18)
             if table.name in names:
                 raise sql_error(
                     SqlState.DUPLICATE_ALIAS,

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
-from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS, STATEMENTS
@@ -24,6 +23,7 @@ from txndb.sql.types.core import (
     type_extension,
     yields_to_users,
 )
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -132,7 +132,7 @@ def type_prefix(context: CatalogContext, oid: int) -> str:
 
     if extension:
         return member_prefix(context, extension, is_taken)
-    is_hidden = yields_to_users(name, context.info.postgres.major) and any(
+    is_hidden = yields_to_users(name, context.info.postgres) and any(
         is_taken(schema.id) for schema in catalog.schemas_named(here, context.info.search_path)
     )
     return "pg_catalog." if is_hidden else ""

@@ -141,7 +141,7 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return not type_prefix(context, oid)
-    if stored.name == POINT.name and not yields_to_users(stored.name, context.info.postgres.major):
+    if stored.name == POINT.name and not yields_to_users(stored.name, context.info.postgres):
         return False
     return _user_type_oid(context, (stored.name,)) == oid - oid % 2
 
@@ -226,7 +226,7 @@ class CatalogNames:
         element = name.removeprefix("_")
         extension = TYPE_EXTENSIONS.get(element)
         is_built_in = is_type_name(name) and schemas in ([], ["pg_catalog"])
-        may_be_hidden = not schemas and yields_to_users(name, context.info.postgres.major)
+        may_be_hidden = not schemas and yields_to_users(name, context.info.postgres)
         if may_be_hidden or not is_built_in:
             if (oid := _user_type_oid(context, parts)) is not None:
                 return oid + array

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from txndb.sql.catalog.descriptors import PUBLIC, ROOT_ROLE_ID, AclItem, DatabaseDesc
-from txndb.sql.catalog.postgres_versions import POSTGRES_15, PostgresVersion
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.txn.api import Snapshot
 
 TEMPLATE0: Final = "template0"
@@ -38,7 +38,7 @@ class TemplateSnapshot(NamedTuple):
 
 def listed_databases(catalog: Catalog, postgres: PostgresVersion) -> list[DatabaseDesc]:
     """Return the databases that pg_database shows."""
-    templates = () if postgres is POSTGRES_15 else BUILT_IN_TEMPLATES.values()
+    templates = BUILT_IN_TEMPLATES.values() if postgres.has_built_in_templates else ()
     return [
         *(template for template in templates if not catalog.database(template.name)),
         *catalog.databases(),

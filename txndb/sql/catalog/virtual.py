@@ -33,7 +33,6 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc,
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.open_objects import OpenObjects
 from txndb.sql.catalog.planner_settings import PlannerSettings
-from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statistics import StatisticsSource
@@ -41,6 +40,7 @@ from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.functions.registry import overload_for, signatures_of
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.txn.api import ReadView, Txn
 
 

@@ -147,7 +147,7 @@ def _targets(
         found = [(t, ()) for t in tables if not catalog.is_temporary(t) or (own and t.schema_id == own.id)]
     for target in named:
         if (table := _named_table(session, catalog, target.table, verb)) is not None:
-            recurses = not target.table.only if info.postgres.major >= 18 else table.strategy
+            recurses = not target.table.only if info.postgres.vacuum_includes_children else table.strategy
             found += [
                 (one, target.columns) for one in (hierarchy_of(catalog, table) if recurses else [table])
             ]

@@ -309,7 +309,7 @@ def make_column(
             if constraint.expr is not None:
                 c.needs("generated columns", constraint.pos)
                 # Earlier releases stored such a column, and programs rely on that, for example to index it.
-                is_virtual = constraint.is_virtual and c.info.postgres.major >= 18
+                is_virtual = constraint.is_virtual and c.info.postgres.has_virtual_columns
                 if constraint.is_virtual and not is_virtual:
                     c.warn(warning("definitions", "virtual", "VIRTUAL"))
                 generated = Draft(constraint.expr)

@@ -13,7 +13,6 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.parameters import boolean, locale_encoding
-from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE0, TEMPLATE1, TemplateSnapshot
@@ -105,7 +104,7 @@ async def _create_from_template(
     is_open_to_all = recorded(template).get("datistemplate")
     is_default = is_open_to_all and template.name == TEMPLATE1
     is_foreign = _has_taken_a_built_in_name(c, template)
-    if is_empty and (is_foreign or (c.info.postgres is POSTGRES_15 and not is_default)):
+    if is_empty and (is_foreign or not (c.info.postgres.has_built_in_templates or is_default)):
         # Earlier releases let everyone use an empty template, and copied neither its locale nor its privileges.
         await _create_from_empty_template(c, template, database)
         return

@@ -114,7 +114,9 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
     not_null = domain_not_null(domain)
     match action:
         case ast.DropConstraint(name=name) if (
-            not_null and name == not_null.name and (not action.if_exists or c.info.postgres.major >= 18)
+            not_null
+            and name == not_null.name
+            and (not action.if_exists or c.info.postgres.names_not_null_constraints)
         ):
             return replace(domain, not_null=False, not_null_constraint=None)
         case CommentConstraint(name=name) if not_null and name == not_null.name:

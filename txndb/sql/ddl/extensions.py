@@ -32,7 +32,7 @@ def _installable_versions(c: DdlContext, available: Extension) -> tuple[str, ...
     """Return an extension's versions. Older nodes could not update one of the newer versions."""
     if c.kv.version_in_use < Since.POSTGRES_18_OBJECTS:
         return available.versions
-    return available.versions_in(c.info.postgres.major)
+    return available.versions_in(c.info.postgres)
 
 
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:

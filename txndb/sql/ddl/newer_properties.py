@@ -51,7 +51,7 @@ def _without_not_null_names(stored: TableDesc | TypeDesc) -> TableDesc | TypeDes
 def lost_in_older_dumps(stored: Descriptor) -> Iterator[str]:
     """Yield an object's properties that the system catalog of PostgreSQL 15 cannot show, as plural nouns."""
     for holder in (stored, *getattr(stored, "columns", ())):
-        if (collation := getattr(holder, "collation", None)) and collation.is_newer:
+        if (collation := getattr(holder, "collation", None)) and collation.is_unknown_to_15:
             yield "collations with ICU rules or of PostgreSQL 16 to 18"
     if isinstance(stored, RoleDesc) and any(
         one.inherit is not None or not one.may_set for one in stored.memberships

@@ -45,7 +45,11 @@ def as_column_action(c: DdlContext, table: TableDesc, action: ast.AlterAction) -
     if not isinstance(action, ast.DropConstraint | ast.ValidateConstraint):
         return action
     # Older scripts use IF EXISTS to drop a CHECK of such a name, after they have replaced it by NOT NULL.
-    if isinstance(action, ast.DropConstraint) and action.if_exists and c.info.postgres.major < 18:
+    if (
+        isinstance(action, ast.DropConstraint)
+        and action.if_exists
+        and not c.info.postgres.names_not_null_constraints
+    ):
         return action
     if (name := not_null_column(c.catalog, table, action.name)) is None:
         return action
@@ -91,7 +95,7 @@ async def set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) 
         _check_may_merge(c, column, constraint, action)
         constraint = replace(constraint, local=constraint.local or action.origin != "IMPLIED")
     else:
-        if action.origin == "ADD" and action.name and c.info.postgres.major >= 18:
+        if action.origin == "ADD" and action.name and c.info.postgres.names_not_null_constraints:
             _refuse_name(c, table, action.name)
         is_free = action.name and not not_null_column(c.catalog, table, action.name)
         constraint = NotNullDesc(action.name if action.name and is_free else "", action.no_inherit, is_local)
@@ -108,7 +112,11 @@ def _check_may_merge(c: DdlContext, column: ColumnDesc, known: NotNullDesc, acti
         problem = "differs in NO INHERIT"
     elif action.origin == "ADD" and action.valid and not column.not_null:
         problem = "is NOT VALID"
-    elif action.origin == "ADD" and action.name not in (None, known.name) and c.info.postgres.major >= 18:
+    elif (
+        action.origin == "ADD"
+        and action.name not in (None, known.name)
+        and c.info.postgres.names_not_null_constraints
+    ):
         problem = "has another name"
     else:
         return
@@ -150,7 +158,7 @@ def check_not_nulls(c: DdlContext, before: Catalog) -> None:
                 SqlState.FEATURE_NOT_SUPPORTED,
                 "not-null constraints on partitioned tables cannot be NO INHERIT",
             )
-        if c.info.postgres.major >= 18:
+        if c.info.postgres.names_not_null_constraints:
             known = _repeated_names(old) if isinstance(old, TableDesc) else set()
             if repeated := _repeated_names(table) - known:
                 raise _name_taken(table, min(repeated))

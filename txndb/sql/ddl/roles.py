@@ -53,7 +53,7 @@ def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
     """Require CREATEROLE to manage a role, and superuser to manage a superuser."""
     if role.superuser:
         c.acl_checker.must_be_superuser(f"{verb} superusers")
-    needs_admin = role.id != PUBLIC and c.info.postgres.major >= 16
+    needs_admin = role.id != PUBLIC and c.info.postgres.createrole_needs_admin
     if not c.acl_checker.has_attribute("createrole") or (
         needs_admin and not c.acl_checker.administers(role.id)
     ):
@@ -62,7 +62,7 @@ def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
 
 def _must_hand_out(c: DdlContext, attribute: str, verb: str) -> None:
     """Raise 42501 unless the user may give an attribute such as "replication" to a role, or take it away."""
-    if c.info.postgres.major < 16:
+    if not c.info.postgres.createrole_needs_admin:
         if attribute in _BY_SUPERUSERS:
             c.acl_checker.must_be_superuser(f"{verb} roles with {attribute.upper()}")
     elif not c.acl_checker.has_attribute(attribute):
@@ -134,7 +134,7 @@ async def create_role(c: DdlContext, node: CreateRole) -> str:
 
 
 def _grant_to_creator(c: DdlContext, role: RoleDesc) -> None:
-    if c.info.postgres.major >= 16:
+    if c.info.postgres.createrole_needs_admin:
         options = {"admin": True, "inherit": False, "set": False}
         add_member(c, role, find_role(c, CURRENT_USER), ROOT_ROLE_ID, options)
     if wanted := _parameters(c).show("createrole_self_grant").lower().replace(",", " ").split():
@@ -163,11 +163,13 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
             )
         _must_be_free(c, options["name"])
     for name in (*_BY_SUPERUSERS, "createdb"):
-        if name in options or (name == "replication" and role.replication and c.info.postgres.major < 16):
+        if name in options or (
+            name == "replication" and role.replication and not c.info.postgres.createrole_needs_admin
+        ):
             _must_hand_out(c, name, "alter")
     if role.id != c.info.role_id or set(options) - {"password"}:
         must_manage(c, role, "alter")
-    if options.get("inherit") not in (None, role.inherit) and c.info.postgres.major >= 16:
+    if options.get("inherit") not in (None, role.inherit) and c.info.postgres.fixes_inherit_at_grant:
         # The attribute is then only the default for later grants.
         grants = tuple(replace(one, inherit=one.is_inherited_by(role)) for one in role.memberships)
         role = replace(role, memberships=grants)
@@ -215,7 +217,7 @@ async def _drop(c: DdlContext, role: RoleDesc, dropped_ids: set[int]) -> None:
             database = c.catalog.descriptors[getattr(found, "database_id", home_id)]
             elsewhere = database.id != c.info.database_id and f"objects in database {database.name}"
             reasons += [elsewhere or str(one) for one in role_dependencies(found) if one.role_id == role.id]
-        elif c.info.postgres.major >= 16 and found.id not in dropped_ids:
+        elif c.info.postgres.tracks_membership_grantors and found.id not in dropped_ids:
             reasons += [
                 f"privileges for membership of role {found.name} in role {role_name(c.catalog, one.role_id)}"
                 for one in found.memberships

@@ -17,6 +17,7 @@ from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import TEXT, SqlType
+from txndb.sql.types.postgres_versions import PostgresVersion
 
 Types = tuple[SqlType, ...]
 Implementation = Callable[..., Datum]
@@ -112,12 +113,14 @@ class Builtin:
     stored_since: int = 0
     """The cluster version from which views, defaults and other stored definitions may use it."""
 
-    def yields_to_users(self, postgres_major: int) -> bool:
+    def yields_to_users(self, postgres: PostgresVersion) -> bool:
         """Whether a user's function of the same name takes precedence, in a session that behaves as that version.
 
         Schemas may have defined the name before txndb did, and their calls must keep their meaning.
         """
-        return self.since_postgres > postgres_major or (bool(self.since_postgres) and postgres_major == 15)
+        return self.since_postgres > postgres.major or (
+            bool(self.since_postgres) and not postgres.prefers_built_in_names
+        )
 
     @property
     def args(self) -> tuple[int, ...]:
@@ -134,7 +137,7 @@ def added(since_postgres: int, *builtins: B) -> tuple[B, ...]:
     Users' functions take precedence over them, and the system catalog of an earlier PostgreSQL does not list them.
     """
     return tuple(
-        replace(one, since_postgres=since_postgres, stored_since=Since.NEWER_EXPRESSIONS) for one in builtins
+        replace(one, since_postgres=since_postgres, stored_since=Since.EXPRESSIONS_OF_18) for one in builtins
     )
 
 
@@ -227,7 +230,7 @@ class CatalogFunction(Function):
     """Stable by default. A volatile function is evaluated at every call, and may wait, for example for a lock."""
     columns: tuple[tuple[SqlType, str], ...] = ()
     """The result columns of a set-returning function, which returns a list of tuples."""
-    newer_form: CatalogFunction | None = None
+    form_in_18: CatalogFunction | None = None
     """A set-returning function as PostgreSQL 18 has it, if its columns differ there.
 
     Stored definitions keep the older form, so that their meaning does not depend on the session.

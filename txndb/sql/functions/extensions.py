@@ -30,6 +30,7 @@ from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower, upper
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text import patterns, regexfns, strings
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
@@ -138,8 +139,8 @@ class Extension:
     newer_versions: tuple[str, ...] = ()
     """The versions that PostgreSQL 18 has in addition."""
 
-    def versions_in(self, postgres_major: int) -> tuple[str, ...]:
-        return self.versions + self.newer_versions if postgres_major >= 18 else self.versions
+    def versions_in(self, postgres: PostgresVersion) -> tuple[str, ...]:
+        return self.versions + self.newer_versions if postgres.has_catalog_of_18 else self.versions
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")

@@ -14,7 +14,6 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState, SlotUse
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
-from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS
 from txndb.sql.catalog.slots import Slot, read_slots
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import (
@@ -29,6 +28,7 @@ from txndb.sql.replication.positions import LSNS_PER_S, LSNS_PER_US, RESTART_MAR
 from txndb.sql.types.core import FLOAT8, INT4, NAME, TEXT
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.lsn import to_datum
+from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS
 from txndb.txn.api import KV, ReadView
 
 NOTABLE_LAG_S: Final = 2.0

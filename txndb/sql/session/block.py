@@ -33,7 +33,6 @@ from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
-from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import write_changes
@@ -52,6 +51,7 @@ from txndb.sql.session.settings import Settings, StoredValue
 from txndb.sql.session.snapshot_isolation import HiddenIndexes
 from txndb.sql.statistics.cache import BULK_ROWS, TransactionEvents
 from txndb.sql.statistics.summary import Changes, Event
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.txn.api import LockMark, ReadView, Snapshot, Span, Txn
 
 T = TypeVar("T")

@@ -17,11 +17,11 @@ from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
 from txndb.sql.catalog.name_lists import is_name_list, split_names
 from txndb.sql.catalog.parameters import SETTINGS, Parameter, locale_encoding
-from txndb.sql.catalog.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.optimizer.rules import OPTIONAL_RULES
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
+from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.types.search.configurations import NAMES, built_in_oid
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.text.strings import quote_ident

@@ -12,13 +12,13 @@ from msgspec.structs import asdict, replace
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import SubscriptionDesc
-from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, SessionInfo, VirtualColumn, VirtualSchemas, VirtualTable
 from txndb.sql.subscriptions.state import JobState, Member, Progress, Report
 from txndb.sql.types.core import BOOL, FLOAT8, INT8, NAME, PG_LSN, TEXT
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.lsn import to_datum
+from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS
 from txndb.txn.api import KV, ReadView
 
 NOTABLE_LAG_S: Final = 2.0

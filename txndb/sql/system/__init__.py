@@ -22,7 +22,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 from txndb.sql.catalog.virtual import VirtualSchemas, VirtualTable
 from txndb.sql.executor.large_objects import large_object_functions
 from txndb.sql.functions.definition import CatalogFunction
@@ -67,6 +66,7 @@ from txndb.sql.system.names import BuiltinNames
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.relations import Maker, Row, read_relations, virtual_table
 from txndb.sql.system.view_functions import view_functions
+from txndb.sql.types.postgres_versions import POSTGRES_VERSIONS, PostgresVersion
 
 _MODULES: Final = (
     activity,

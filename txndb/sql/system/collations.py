@@ -9,7 +9,6 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ROOT_ROLE_ID, DatabaseDesc
 from txndb.sql.catalog.names import CatalogNames, collation_name
-from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction, Types, with_types
 from txndb.sql.system.lookup import rows_by
@@ -18,6 +17,7 @@ from txndb.sql.system.relations import Row, View
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in_by_oid
 from txndb.sql.types.core import ANY, NAME, OID, TEXT, UNKNOWN
+from txndb.sql.types.postgres_versions import PostgresVersion
 
 _BUILTIN_VERSION: Final = "1"
 """The version of every collation of the provider `builtin`."""
@@ -28,7 +28,7 @@ def all_collations(view: View) -> Iterator[tuple[str, str]]:
     yield from (
         ("pg_catalog", one.name)
         for one in built_in_by_oid().values()
-        if view.postgres.major >= 18 or not one.is_newer
+        if view.postgres.has_catalog_of_18 or not one.is_unknown_to_15
     )
     yield from filter(
         None, (collation_name(view.catalog, one.id) for one in view.catalog.collations(view.info.database_id))
@@ -37,7 +37,7 @@ def all_collations(view: View) -> Iterator[tuple[str, str]]:
 
 def built_in_collations(postgres: PostgresVersion) -> Iterator[Row]:
     for one in built_in_by_oid().values():
-        if postgres.major >= 18 or not one.is_newer:
+        if postgres.has_catalog_of_18 or not one.is_unknown_to_15:
             yield _row(one, postgres) | {
                 "collname": one.name,
                 "collnamespace": PG_CATALOG_OID,
@@ -54,7 +54,7 @@ def pg_collation(view: View) -> Iterator[Row]:
 
 
 def _row(one: Collation, postgres: PostgresVersion) -> dict[str, object]:
-    if one.builtin_locale and postgres.major >= 17:
+    if one.builtin_locale and postgres.has_catalog_of_18:
         return {
             "oid": one.oid,
             "collprovider": "b",

@@ -39,8 +39,7 @@ def pg_extension(view: View) -> Iterator[Row]:
 def available_extensions(context: CatalogContext | View) -> list[tuple[str, str, str]]:
     """Return the rows of pg_available_extensions(): name, default version and comment."""
     return [
-        (one.name, one.versions_in(context.info.postgres.major)[-1], one.comment)
-        for one in EXTENSIONS.values()
+        (one.name, one.versions_in(context.info.postgres)[-1], one.comment) for one in EXTENSIONS.values()
     ]
 
 
@@ -57,7 +56,7 @@ def pg_available_extensions(view: View) -> Iterator[Row]:
 
 def pg_available_extension_versions(view: View) -> Iterator[Row]:
     for one in EXTENSIONS.values():
-        for version in one.versions_in(view.info.postgres.major):
+        for version in one.versions_in(view.info.postgres):
             yield {
                 "name": one.name,
                 "version": version,

@@ -325,7 +325,7 @@ _DEFAULT_PRIVILEGES: Final = {
 def _default_acl(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_PRIVILEGES:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"unrecognized object type abbreviation: {kind}")
-    maintain = MAINTAIN * (kind == "r" and context.info.postgres.major >= 17)
+    maintain = MAINTAIN * (kind == "r" and context.info.postgres.has_maintain_privilege)
     return [
         item_text(AclItem(who, owner, privileges + maintain), partial(_role_name, context))
         for who, privileges in zip((0, owner), _DEFAULT_PRIVILEGES[kind], strict=True)

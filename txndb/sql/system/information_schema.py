@@ -240,7 +240,12 @@ def is_nullable(view: View, column: ColumnDesc) -> str:
     """Return "NO" if the column, or the domain that is its type, is NOT NULL."""
     domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
     by_domain = isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid and domain.not_null
-    return yes(not (by_domain or (column.refuses_nulls if view.postgres.major >= 18 else column.not_null)))
+    return yes(
+        not (
+            by_domain
+            or (column.refuses_nulls if view.postgres.names_not_null_constraints else column.not_null)
+        )
+    )
 
 
 def _stored_column(view: View, owner: TableDesc | ViewDesc, column: ColumnDesc) -> Row:
@@ -294,7 +299,7 @@ def _constraints(view: View, table: TableDesc) -> Iterator[tuple[str, str, list[
 def _not_nulls(view: View, owner: TableDesc | TypeDesc) -> Iterator[tuple[str, ColumnDesc | None]]:
     """List the name and the column of each NOT NULL constraint. Before PostgreSQL 18, the names consist of numbers."""
     for _, constraint, column in not_null_constraints(view.catalog, owner):
-        if view.postgres.major >= 18:
+        if view.postgres.names_not_null_constraints:
             yield constraint.name, column
         elif column is not None and column.not_null:
             yield f"{owner.schema_id}_{owner.id}_{column.position + 1}_not_null", column
@@ -354,7 +359,7 @@ def info_check_constraints(view: View) -> Iterator[Row]:
     owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
     for table in owners:
         for check in table.checks:
-            if view.postgres.major >= 18:
+            if view.postgres.has_catalog_of_18:
                 clause = definition_sql(view.context, check.expression, table)
             else:
                 clause = check_definition(view.context, table, check, False).removeprefix("CHECK ")
@@ -384,7 +389,9 @@ def info_constraint_column_usage(view: View) -> Iterator[Row]:
     for table in view.catalog.tables(view.info.database_id):
         for name, kind, numbers in _constraints(view, table):
             if kind == "FOREIGN KEY" or (
-                kind == "CHECK" and name.endswith("_not_null") and view.postgres.major < 18
+                kind == "CHECK"
+                and name.endswith("_not_null")
+                and not view.postgres.names_not_null_constraints
             ):
                 continue
             for number in numbers:

@@ -58,7 +58,7 @@ def domains(view: View) -> Iterator[Row]:
 
 def domain_constraints(view: View) -> Iterator[Row]:
     for domain in _types(view):
-        not_null = domain_not_null(domain) if view.postgres.major >= 18 else None
+        not_null = domain_not_null(domain) if view.postgres.names_not_null_constraints else None
         for name in [check.name for check in domain.checks] + ([not_null.name] if not_null else []):
             names = qualified_name(view, "domain", domain) | qualified_name(view, "constraint", domain, name)
             yield names | {"is_deferrable": "NO", "initially_deferred": "NO"}

@@ -53,7 +53,6 @@ from txndb.sql.catalog.inheritance import (
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.not_nulls import domain_not_null, not_nulls_of, parents_with_not_null
-from txndb.sql.catalog.postgres_versions import PostgresVersion
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.tablespaces import tablespace_oid
@@ -68,6 +67,7 @@ from txndb.sql.system.relations import Relation as SystemRelation
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import INT4, ROW_TYPES, format_type, type_by_oid
 from txndb.sql.types.operator_classes import default_class
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 BOUND_OF: Final = "bound of "
@@ -303,7 +303,7 @@ def system_attributes(relations: Iterable[SystemRelation], postgres: PostgresVer
 def _with_statistics_target(row: Row, postgres: PostgresVersion) -> Row:
     """Since PostgreSQL 17, the statistics target of a column is NULL unless one is set."""
     is_unset = row["attstattarget"] < 0 or row.get("attisdropped")
-    return {**row, "attstattarget": None} if postgres.major >= 17 and is_unset else row
+    return {**row, "attstattarget": None} if postgres.has_catalog_of_18 and is_unset else row
 
 
 def index_attribute_names(catalog: Catalog, table: TableDesc, index: IndexDesc) -> list[str]:
@@ -347,7 +347,9 @@ def _stored_attributes(view: View) -> Iterator[Row]:
         for column in visible_columns(table).values():
             yield {
                 **_column(view, table.id, column),
-                "attnotnull": column.refuses_nulls if view.postgres.major >= 18 else column.not_null,
+                "attnotnull": column.refuses_nulls
+                if view.postgres.names_not_null_constraints
+                else column.not_null,
                 "attislocal": column.local,
                 "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
                 "attidentity": column.identity,
@@ -378,7 +380,7 @@ def _generation(view: View, column: ColumnDesc) -> str:
     """Return pg_attribute.attgenerated. Clients of older versions would take "v" for a column with a default."""
     if column.generated is None:
         return ""
-    return "v" if column.is_computed_on_read and view.postgres.major >= 18 else "s"
+    return "v" if column.is_computed_on_read and view.postgres.has_virtual_columns else "s"
 
 
 def has_default(column: ColumnDesc) -> bool:
@@ -585,7 +587,7 @@ def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, Typ
 def pg_constraint(view: View) -> Iterator[Row]:
     """List the constraints of tables and domains."""
     yield from _table_constraints(view)
-    if view.postgres.major >= 18:
+    if view.postgres.names_not_null_constraints:
         yield from _not_null_rows(view)
     for oid, domain, check in domain_checks(view.catalog, view.info.database_id):
         yield {
@@ -885,7 +887,11 @@ def pg_database(view: View) -> Iterator[Row]:
             "datcollate": "C",
             "datctype": "C",
             **recorded(database),
-            **(_AS_LIBC if view.postgres.major < 17 and ("datlocprovider", "b") in database.recorded else {}),
+            **(
+                _AS_LIBC
+                if not view.postgres.has_catalog_of_18 and ("datlocprovider", "b") in database.recorded
+                else {}
+            ),
         }
 
 

@@ -66,7 +66,7 @@ def pg_publication_tables(view: View) -> Iterator[Row]:
     for publication in view.catalog.publications(view.info.database_id):
         for table, member in _published_tables(view.catalog, publication):
             listed = [table.column_at(position).name for position in member.columns]
-            if view.postgres.major >= 16:
+            if view.postgres.has_catalog_of_18:
                 listed = [column.name for column in published_columns(publication, table)]
             yield {
                 "pubname": publication.name,
@@ -165,6 +165,6 @@ def publication_functions() -> Iterator[CatalogFunction]:
     columns = ((OID, "relid"), (INT2VECTOR, "attrs"), (PG_NODE_TREE, "qual"))
     name = "pg_get_publication_tables"
     newer = CatalogFunction(name, (ANY,), RECORD, _tables_of_several, columns=((OID, "pubid"), *columns))
-    yield CatalogFunction(name, (TEXT,), RECORD, _tables_of, columns=columns, newer_form=newer)
+    yield CatalogFunction(name, (TEXT,), RECORD, _tables_of, columns=columns, form_in_18=newer)
     yield CatalogFunction("pg_relation_is_publishable", (REGCLASS,), BOOL, _is_publishable)
     yield CatalogFunction("pg_get_replica_identity_index", (REGCLASS,), REGCLASS, _identity_index)

@@ -26,11 +26,11 @@ from msgspec.structs import replace
 from txndb.errors import InternalError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.extensions import unlisted_extensions
-from txndb.sql.catalog.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.types.core import OID, SqlType, all_types, type_by_oid
+from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""

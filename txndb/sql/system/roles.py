@@ -28,7 +28,7 @@ _KINDS: Final = {
 def acl_texts(view: View, acl: Acl | None, table_owner_id: int = PUBLIC) -> list[str] | None:
     if acl is None:
         return None
-    shown = as_shown(acl, view.postgres.major, table_owner_id)
+    shown = as_shown(acl, view.postgres, table_owner_id)
     return [item_text(item, partial(role_name, view.catalog)) for item in shown]
 
 
@@ -37,7 +37,9 @@ def all_roles(view: View) -> list[RoleDesc]:
     predefined = [
         role
         for role in BUILT_IN_ROLES.values()
-        if view.postgres.major >= 18 or role.id not in NEWER_ROLE_IDS or view.catalog.dependents(role.id)
+        if view.postgres.has_catalog_of_18
+        or role.id not in NEWER_ROLE_IDS
+        or view.catalog.dependents(role.id)
     ]
     return [*predefined, *view.catalog.roles()]
 
@@ -92,7 +94,7 @@ def pg_user(view: View) -> Iterator[Row]:
 def pg_auth_members(view: View) -> Iterator[Row]:
     for role in all_roles(view):
         grants = role.memberships
-        if view.postgres.major < 16:  # It has one row for all grantors.
+        if not view.postgres.tracks_membership_grantors:  # It has one row for all grantors.
             strongest = {one.role_id: one for one in sorted(grants, key=lambda one: one.admin)}
             grants = tuple(one for one in grants if strongest[one.role_id] is one)
         for one in grants:
@@ -119,7 +121,7 @@ def pg_group(view: View) -> Iterator[Row]:
 def pg_default_acl(view: View) -> Iterator[Row]:
     database = view.catalog.by_id(view.info.database_id)
     for one in database.default_acls if isinstance(database, DatabaseDesc) else ():
-        if one.kind == "large object" and view.postgres.major < 18:
+        if one.kind == "large object" and not view.postgres.has_catalog_of_18:
             continue  # The pg_dump of that version fails on it.
         yield {
             "oid": one.id,

@@ -11,12 +11,12 @@ from txndb.primitives.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementCounts, StatementFilter, StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
-from txndb.sql.catalog.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.relations import Relation, Row, View, packer, read_relations
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, VOID, type_by_oid
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 
 def pg_stat_statements(view: View) -> Iterator[Row]:
@@ -75,7 +75,7 @@ def _listing_function(postgres: PostgresVersion) -> CatalogFunction:
 
 
 def statement_functions() -> Iterator[CatalogFunction]:
-    yield replace(_listing_function(POSTGRES_15), newer_form=_listing_function(POSTGRES_18))
+    yield replace(_listing_function(POSTGRES_15), form_in_18=_listing_function(POSTGRES_18))
     yield CatalogFunction(
         "pg_stat_statements_reset", (OID, OID, INT8), VOID, _reset, optional=3, volatility="v"
     )

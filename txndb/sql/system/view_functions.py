@@ -9,13 +9,13 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.postgres_versions import BY_MAJOR, POSTGRES_15
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.information_schema import size_columns
 from txndb.sql.system.lookup import rows_by
 from txndb.sql.system.relations import Relation, Row, read_relations
 from txndb.sql.types.core import ANY, INT2, INT4, NAME, OID, RECORD, TEXT, type_by_oid
+from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
 
 _NAME_BYTES_MAX: Final = 63
 _VIEWS: Final = {

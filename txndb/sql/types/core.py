@@ -28,6 +28,7 @@ from txndb.releases.versions import Since
 from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
+from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.representations import Representation, ValueKind
 
 P = ParamSpec("P")
@@ -487,12 +488,12 @@ def is_type_name(name: str) -> bool:
     return name in _BY_NAME
 
 
-def yields_to_users(name: str, postgres_major: int) -> bool:
+def yields_to_users(name: str, postgres: PostgresVersion) -> bool:
     """Whether a user's type takes precedence over the type of pg_catalog with this name, or over its array type.
 
     Schemas may have defined the name before txndb did, and it must keep its meaning there.
     """
-    return postgres_major == 15 and name.removeprefix("_") == POINT.name
+    return not postgres.prefers_built_in_names and name.removeprefix("_") == POINT.name
 
 
 def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = False) -> SqlType:

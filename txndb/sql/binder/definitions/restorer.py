@@ -21,12 +21,12 @@ from txndb.sql.binder.definitions.tree_format import SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Value, nodes_of
 from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, FunctionDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.names import CatalogNames
-from txndb.sql.catalog.postgres_versions import POSTGRES_15
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.postgres_versions import POSTGRES_15
 
 _SCOPES = ("query", "select", "insert", "update", "delete", "merge")
 

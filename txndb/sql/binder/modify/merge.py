@@ -44,7 +44,7 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     keeps_targets = any(when.by_source for when in node.whens)
     keeps_sources = any(not (when.matched or when.by_source) for when in node.whens)
     if keeps_targets or isinstance(found, ViewDesc):
-        st.check_storable("this form of MERGE", Since.NEWER_EXPRESSIONS)
+        st.check_storable("this form of MERGE", Since.EXPRESSIONS_OF_18)
     events = sorted({type(when.action).__name__.upper() for when in node.whens if when.action})
     table = binder.resolve_target(node.table, node.with_, "MERGE", *events)
     alias = node.alias or node.table.name

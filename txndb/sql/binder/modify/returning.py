@@ -46,7 +46,7 @@ def bind_returning(queries: QueryBinder, target: DmlTarget, node: Dml, tables: S
     layout: dict[int, int] = {}
     aliases = _row_aliases(st, node, tables)
     if aliases or isinstance(node, ast.Merge):
-        st.check_storable("this RETURNING clause", Since.NEWER_EXPRESSIONS)
+        st.check_storable("this RETURNING clause", Since.EXPRESSIONS_OF_18)
         st.calls = True  # Only the execution by single rows keeps both versions.
         scope = Scope()
         scope.merge(tables)

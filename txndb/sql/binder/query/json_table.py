@@ -38,7 +38,7 @@ def is_json_table(item: ast.FunctionRef) -> bool:
 
 def bind_json_table(binder: BindsExprs, call: ast.FunctionCall) -> Logical:
     st = binder.st
-    st.check_storable("JSON_TABLE", Since.NEWER_EXPRESSIONS)
+    st.check_storable("JSON_TABLE", Since.EXPRESSIONS_OF_18)
     refuse_aggregate_clauses(call)
     clauses = clauses_in(call.args)
     document, path = arguments_of(call, 2)

@@ -108,7 +108,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
     if found is None:
         raise _no_cast(source, target, context, position)
     if found.since_postgres:
-        st.check_storable(f"a cast from {source} to {target}", Since.NEWER_EXPRESSIONS)
+        st.check_storable(f"a cast from {source} to {target}", Since.EXPRESSIONS_OF_18)
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
         st.resolver.note_constant(expr.position, target)
     return apply_cast(expr, target, found)

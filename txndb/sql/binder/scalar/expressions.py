@@ -787,7 +787,7 @@ class ExprBinder:
     def _special_form(self, node: ast.FunctionCall) -> Expr:
         """Bind a function of SQL/JSON, or MERGE_ACTION."""
         name = node.name[-1]
-        self.st.check_storable(name.upper(), Since.NEWER_EXPRESSIONS)
+        self.st.check_storable(name.upper(), Since.EXPRESSIONS_OF_18)
         if name in ("json_arrayagg", "json_objectagg"):
             return json_constructors.bind_aggregate(self, node)
         json_syntax.refuse_aggregate_clauses(node)

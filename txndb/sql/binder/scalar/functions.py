@@ -390,7 +390,7 @@ _IDENTITY = CatalogFunction(
 def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
     """Bind a function that is written without parentheses, such as `current_timestamp`."""
     name = node.name
-    if name == "system_user" and node.pos and st.info.postgres.major >= 16:
+    if name == "system_user" and node.pos and st.info.postgres.has_system_user:
         if resolver := st.resolving(node):  # It must keep this meaning in sessions of every version.
             resolver.values[node.pos] = Node("call", (name, Node("list")))
         return make_function(st, name, [], ())
@@ -516,7 +516,7 @@ def by_position(st: BindContext, call: ast.FunctionCall) -> ast.FunctionCall:
         return call
     name = call.name[-1]
     if name.startswith(("regexp_", "uuidv7")):  # Older nodes have these functions without the names.
-        st.check_storable(f"the argument names of {name}", Since.NEWER_EXPRESSIONS)
+        st.check_storable(f"the argument names of {name}", Since.EXPRESSIONS_OF_18)
     function = st.virtual.find_function(name, len(call.args))
     for parameters in PARAMETERS.get(name, [] if function is None else [function.parameters]):
         if (args := _in_order_of(parameters, call)) is not None:
@@ -574,8 +574,8 @@ def bind_set(
     name = call.name[-1]
     found = st.virtual.find_function(name, len(given))
     if found is not None and found.columns:
-        if found.newer_form and st.info.postgres.major >= 18 and call.pos and st.resolver is None:
-            found = found.newer_form
+        if found.form_in_18 and st.info.postgres.has_catalog_of_18 and call.pos and st.resolver is None:
+            found = found.form_in_18
         return CATALOG_ROWS, (_catalog_call(st, name, given, found),), _catalog_columns(found, given)
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)

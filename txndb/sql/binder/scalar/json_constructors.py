@@ -46,7 +46,7 @@ def is_standard(call: ast.FunctionCall) -> bool:
 
 def bind_is_json(binder: BindsExprs, node: ast.IsJson) -> Expr:
     st = binder.st
-    st.check_storable("IS JSON", Since.NEWER_EXPRESSIONS)
+    st.check_storable("IS JSON", Since.EXPRESSIONS_OF_18)
     value = decoded(st, binder.bind_known(node.arg))
     if value.type.category == "S":
         value = coerce(st, value, TEXT, Coercion.EXPLICIT)

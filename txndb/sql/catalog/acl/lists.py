@@ -33,6 +33,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.large_objects import LargeObject
+from txndb.sql.types.postgres_versions import PostgresVersion
 
 Owned = SchemaObject | SchemaDesc | DatabaseDesc | TablespaceDesc
 Securable = Owned | LargeObject
@@ -67,9 +68,9 @@ def with_maintain(kind: str) -> str:
     return ALL[kind] + MAINTAIN * (kind == "table")
 
 
-def as_shown(acl: Acl, postgres_major: int, table_owner_id: int = PUBLIC) -> Acl:
+def as_shown(acl: Acl, postgres: PostgresVersion, table_owner_id: int = PUBLIC) -> Acl:
     """Return an ACL as a version of PostgreSQL shows it. `table_owner_id` is given if it is the ACL of a table."""
-    if postgres_major < 17:
+    if not postgres.has_maintain_privilege:
         return merged(
             AclItem(i.grantee_id, i.grantor_id, ordered(i.privileges, MAINTAIN), ordered(i.options, MAINTAIN))
             for i in acl

@@ -62,7 +62,7 @@ def _kind(node: Grant) -> str:
 
 def _letters(c: DdlContext, node: Grant, privilege: Privilege, kind: str, also: str = "") -> str:
     if privilege.word == "all":
-        return ALL[kind] if node.gives and c.info.postgres.major < 17 else with_maintain(kind)
+        return ALL[kind] if node.gives and not c.info.postgres.has_maintain_privilege else with_maintain(kind)
     letter = LETTERS.get(privilege.word.upper())
     if letter is None:
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized privilege type "{privilege.word}"')

@@ -48,7 +48,7 @@ def _grantor(c: DdlContext, role: RoleDesc, node: GrantRole) -> int:
     may = c.acl_checker
     if role.superuser:
         may.must_be_superuser("alter superusers")
-    if c.info.postgres.major < 16:
+    if not c.info.postgres.createrole_needs_admin:
         grantor = find_role(c, node.grantor if node.gives and node.grantor is not None else CURRENT_USER)
         if not (may.has_attribute("createrole") or may.administers(role.id)):
             raise _needs_admin(role)
@@ -81,7 +81,7 @@ def _grants_by(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: int)
         for one in member.memberships
         if one.role_id == role.id
         and (
-            c.info.postgres.major < 16
+            not c.info.postgres.tracks_membership_grantors
             or one.grantor_id == grantor_id
             or (grantor_id == ROOT_ROLE_ID and not _holds_admin(c, one.grantor_id, role.id))
         )
@@ -109,7 +109,11 @@ def add_member(
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, f'role "{role.name}" is a member of role "{member.name}"'
         )
-    if options.get("admin") and c.info.postgres.major >= 16 and _depends_on(c, role, grantor_id, member.id):
+    if (
+        options.get("admin")
+        and c.info.postgres.tracks_membership_grantors
+        and _depends_on(c, role, grantor_id, member.id)
+    ):
         raise sql_error(
             SqlState.INVALID_GRANT_OPERATION, "ADMIN option cannot be granted back to your own grantor"
         )
@@ -144,7 +148,7 @@ def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, grantor_id: 
         return
     kept = [_with_options(one, member, dict(node.options)) for one in old] if node.options else []
     _replace_grants(c, member, old, kept)
-    if c.info.postgres.major >= 16 and any(one.admin for one in old):
+    if c.info.postgres.tracks_membership_grantors and any(one.admin for one in old):
         _revoke_dependents(c, role, member.id, cascade=node.cascade)
 
 

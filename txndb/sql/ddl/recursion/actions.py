@@ -151,7 +151,7 @@ class AlterRecursion:
             and not action.no_inherit
             and not all(column_of(child, column.name).not_null for child in self._children(table))
         ):
-            is_strict = self._c.info.postgres.major >= 18
+            is_strict = self._c.info.postgres.names_not_null_constraints
             if table.strategy or (is_strict and action.origin != "SET") or not action.valid:
                 self._refuse_only(table)
             action = replace(action, no_inherit=is_strict and not column.refuses_nulls)
@@ -171,7 +171,7 @@ class AlterRecursion:
 
     async def _drop_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
         """Drop a NOT NULL constraint. In PostgreSQL 18, unlike 15, a child keeps one that it also has for itself."""
-        is_strict = self._c.info.postgres.major >= 18
+        is_strict = self._c.info.postgres.names_not_null_constraints
         name = column_of(table, action.column).name
         if parents_with_not_null(self._c.catalog, table, name) and (is_strict or table.bound is not None):
             raise sql_error(
@@ -237,7 +237,8 @@ class AlterRecursion:
             column,
             _definition(inherited_column(self._c, self._c.current(table), column), action.column),
         )
-        if column.not_null and self._c.info.postgres.major >= 18:  # A child may have had the column already.
+        # A child may have had the column already.
+        if column.not_null and self._c.info.postgres.names_not_null_constraints:
             await self._pass_on_not_null(table, column.name, valid=True)
         await self._add_checks_to_children(table)
 

@@ -169,7 +169,9 @@ def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDe
     )
     for name, column in visible_columns(parent).items():
         own = column_of(child, name)
-        begins = column.identity and column.sequence_id not in known and c.info.postgres.major >= 17
+        begins = (
+            column.identity and column.sequence_id not in known and c.info.postgres.partitions_share_identity
+        )
         if own.has_parent_identity or (begins and own.not_null and own.default is None):
             sequence_id = column.sequence_id if column.identity else 0
             child = child.with_column(replace(own, identity=column.identity, sequence_id=sequence_id))

@@ -109,7 +109,11 @@ class ReferentialAction:
             await self._change_children(removed, new, x, cache)
         if not self.writes or self.kind == SET_DEFAULT:  # The default may be the very key that was removed.
             key = await self.referenced_key(removed, x, cache, may_be_replaced=self.kind != RESTRICT)
-            if key is not None and self.kind == RESTRICT and session_of(x.env).info.postgres.major >= 18:
+            if (
+                key is not None
+                and self.kind == RESTRICT
+                and session_of(x.env).info.postgres.restrict_has_own_sqlstate
+            ):
                 raise self.reference.still_referenced(removed[key], x.env, SqlState.RESTRICT_VIOLATION)
             if key is not None:
                 raise self.reference.still_referenced(removed[key], x.env)

@@ -1,0 +1,88 @@
+"""The versions of PostgreSQL that a session can behave as. The setting `txndb.compatibility` selects one at login."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+COMPATIBILITY: Final = "txndb.compatibility"
+
+
+class PostgresVersion(msgspec.Struct, frozen=True):
+    """The behavior of one compatibility mode.
+
+    Each difference between the modes is a flag, whose docstring says what holds if it is set. The manual's table of
+    the modes is generated from these docstrings.
+    """
+
+    major: int
+    """It selects among catalog entries that state their own versions. Behavior depends on the flags instead."""
+    defaults: dict[str, str]
+    """The defaults that replace those of `settings.tables`. A value that is set anywhere else overrides them."""
+    has_snapshot_isolation: bool = False
+    """REPEATABLE READ is snapshot isolation, instead of serializable."""
+    prefers_built_in_names: bool = False
+    """A built-in function, type or collation that txndb 0.16 added follows the search path. Otherwise a user's
+    object of the same name takes precedence.
+    """
+    has_system_user: bool = False
+    """`system_user` is the authentication method and identity, instead of the role's name."""
+    restrict_has_own_sqlstate: bool = False
+    """A violated RESTRICT of a foreign key raises 23001, instead of 23503."""
+    has_strict_copy_end_marker: bool = False
+    r"""In COPY, `\.` is data in the CSV format, instead of ending the input."""
+    lo_open_checks_read_only: bool = False
+    """A read-only transaction cannot open a large object for writing. Otherwise only the write fails."""
+    vacuum_includes_children: bool = False
+    """VACUUM and ANALYZE include a table's inheritance children, unless ONLY is given."""
+    has_virtual_columns: bool = False
+    """A new generated column without STORED is virtual. Otherwise it is stored, with a warning. Sessions of both
+    modes can read both kinds.
+    """
+    refuses_session_dependent_definitions: bool = False
+    """A new index, generated column or partition key that uses `current_user` or the like is refused with 42P17,
+    instead of getting a warning.
+    """
+    names_not_null_constraints: bool = False
+    """NOT NULL constraints have rows in `pg_constraint`, and are inherited like checks. Otherwise a name that is
+    taken gives way to the default one, and DROP CONSTRAINT IF EXISTS skips them.
+    """
+    partitions_share_identity: bool = False
+    """A new partition shares its parent's identity columns, and cannot have its own."""
+    has_built_in_templates: bool = False
+    """`pg_database` lists `template0` and `template1`, and an empty template is copied like any other."""
+    createrole_needs_admin: bool = False
+    """CREATEROLE manages only roles on which it holds ADMIN, as it does on those that it creates, and passes on only
+    its own attributes.
+    """
+    tracks_membership_grantors: bool = False
+    """Each grantor's grant of a role is separate, and depends on that grantor's ADMIN option."""
+    fixes_inherit_at_grant: bool = False
+    """ALTER ROLE … INHERIT or NOINHERIT applies only to later grants."""
+    has_maintain_privilege: bool = False
+    """GRANT ALL includes MAINTAIN, and ACLs show it."""
+    lock_privilege_covers_weaker_modes: bool = False
+    """A privilege that allows one mode of LOCK TABLE also allows the weaker ones."""
+    has_catalog_of_18: bool = False
+    """The system catalog has the columns, value formats, predefined roles, collations and extension versions of
+    PostgreSQL 18, so dumps need pg_dump 18.
+    """
+
+
+FLAGS: Final = tuple(field.name for field in msgspec.structs.fields(PostgresVersion) if field.type is bool)
+POSTGRES_15: Final = PostgresVersion(major=15, defaults={})
+POSTGRES_18: Final = PostgresVersion(
+    major=18,
+    defaults={
+        "default_transaction_isolation": "read committed",
+        "effective_io_concurrency": "16",
+        "server_version": "18.0",
+        "server_version_num": "180000",
+        "txndb.reader_yield_after": "100",
+    },
+    **dict.fromkeys(FLAGS, True),
+)
+POSTGRES_VERSIONS: Final = {"postgres15": POSTGRES_15, "postgres18": POSTGRES_18}
+"""The versions, by their value of the setting."""
+BY_MAJOR: Final = {version.major: version for version in POSTGRES_VERSIONS.values()}
