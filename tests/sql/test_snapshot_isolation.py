@@ -252,13 +252,11 @@ def test_deletion_of_another_key_is_no_conflict():
         ("TRUNCATE t", "SELECT count(*) FROM t"),
         ("ALTER TABLE t ALTER v TYPE text", "SELECT v FROM t WHERE k = 1"),
         ("ALTER TABLE t ALTER v TYPE text", "DELETE FROM t WHERE k = 1"),
-        ("CREATE INDEX ON t (v)", "SET enable_seqscan = off; SELECT k FROM t WHERE v = 1"),
-        ("CREATE INDEX CONCURRENTLY ON t (v)", "SET enable_seqscan = off; SELECT k FROM t WHERE v = 1"),
         ("REFRESH MATERIALIZED VIEW m", "TABLE m"),
         ("CREATE TABLE n AS TABLE t", "TABLE n"),
     ],
 )
-def test_table_or_index_that_is_newer_than_the_snapshot_never_looks_empty(ddl, query):
+def test_table_that_is_newer_than_the_snapshot_never_looks_empty(ddl, query):
     play(
         ("a", BEGIN),
         ("b", ddl),

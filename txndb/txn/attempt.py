@@ -62,6 +62,8 @@ class Attempt:
         self.age = (meta.age_ts, meta.age_id)
         self.state = CommitState()
         self.buffer = WriteBuffer(limits, memory, meta.attempt)
+        self.ingested_spans: set[tuple[bytes, bytes]] = set()
+        """Spans that contain all keys that were written directly, instead of through the buffer."""
         self.footprint = LockFootprint()
         self.lock_memory: Reservation | None = None
         self.bounds = TimestampBounds()

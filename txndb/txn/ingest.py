@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from txndb.encoding.keys import index_span_of
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -24,6 +25,8 @@ async def ingest(
     attempt.check_not_wounded()
     must_be_bounded(gateway)
     attempt.footprint.cache.clear()
+    if writes:
+        _note_span(attempt, [key for key, _ in writes])
     sender = gateway.sender
     write_ts = at or attempt.bounds.snapshot_ts or compat.ingest_timestamp(gateway)
     deadline_us = sender.deadline_us()
@@ -37,3 +40,9 @@ async def ingest(
         attempt.bounds.observe(attempt.expect(response, api.Prepared).bound)
 
     await split_and_send(sender, list(writes), split_writes, send, deadline_us=deadline_us)
+
+
+def _note_span(attempt: Attempt, keys: list[bytes]) -> None:
+    """Record the keys as ingested. Whole indexes stand for them, so that a large load records few spans."""
+    first, last = (index_span_of(key) or (key, key + b"\0") for key in (min(keys), max(keys)))
+    attempt.ingested_spans.add((first[0], last[1]))

@@ -41,6 +41,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.newer_facts import FactsByTable, NewerFacts
 from txndb.sql.catalog.persistent import PersistentMap
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
@@ -97,6 +98,7 @@ class Catalog:
         "highest_id",
         "inputs",
         "memo",
+        "newer_facts",
         "noted",
         "stamp",
         "version",
@@ -126,6 +128,8 @@ class Catalog:
         """A cache that is shared with later catalog versions, for values such as row codecs that stay valid across
         unrelated changes.
         """
+        self.newer_facts: FactsByTable = {}
+        """What plans must not rely on, because they read a snapshot that is older than this catalog (rule S3)."""
         self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
         """The descriptors by id. Reading them here adds nothing to the read set."""
         self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
@@ -175,6 +179,7 @@ class Catalog:
         made.stamp = self.stamp
         made.derived = self.derived
         made.memo = self.memo
+        made.newer_facts = self.newer_facts
         made.descriptors = self.descriptors
         made._edges = self._edges
         made.highest_id = self.highest_id
@@ -391,6 +396,11 @@ class Catalog:
             self.note_inputs((object_id,))
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
+    def newer_facts_of(self, table_id: int) -> NewerFacts | None:
+        """Return what a scan of a table must not rely on, if there is anything (rule S3)."""
+        self.note_inputs((table_id,))
+        return self.newer_facts.get(table_id)
+
     # --- by dependency
 
     def dependents(self, object_id: int) -> list[Descriptor]:
@@ -493,6 +503,25 @@ class Catalog:
         """Return a catalog with descriptors replaced, added and removed."""
         made = self.tracking(self.noted)
         made._apply(dict.fromkeys(dropped) | {descriptor.id: descriptor for descriptor in put})
+        return made
+
+    def with_newer_facts(self, facts: FactsByTable) -> Catalog:
+        """Return this catalog for a snapshot at which these facts may be false.
+
+        Their tables get new entries, so that no plan that scans one is shared with another catalog (invariant 3).
+        """
+        if facts == self.newer_facts:
+            return self
+        made = self.tracking(self.noted)
+        made.newer_facts = facts
+        table_ids = sorted({*facts, *self.newer_facts})
+        made._apply(
+            {
+                key: self.descriptors.get(key)
+                for key in table_ids
+                if facts.get(key) != self.newer_facts.get(key)
+            }
+        )
         return made
 
     def changes_since(self, before: Catalog) -> list[Change]:

@@ -216,6 +216,8 @@ class Translator:
     def _scan(self, node: lo.Scan) -> Relation:
         if node.lock or node.wait_policy:
             raise ColumnarError("the query locks rows")
+        if node.has_moved_partitions:
+            raise ColumnarError("a table has gained or lost a partition since the snapshot")
         own = {column.id for column in node.columns}
         needed = own if node.needed is None else own & node.needed
         read = needed.union(*map(columns_of, node.filters))

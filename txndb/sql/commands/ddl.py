@@ -93,6 +93,7 @@ async def _ddl_in_block(
             await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
         elif block.hidden_indexes is not None and not isinstance(node, ast.Refresh):  # It reads the snapshot.
             await block.hidden_indexes.after_own_build(before, outcome.catalog)
+            block.mark_newer_facts()
     return Result(outcome.tag)
 
 

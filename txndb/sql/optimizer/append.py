@@ -37,7 +37,8 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
             pruning.partitions([value.value for value in pruning.values if isinstance(value, Const)])
         )
         tables = tuple(child for child in tables if child.table.id in remaining_ids)
-        pruning = None
+        if not scan.has_moved_partitions:
+            pruning = None
     child_plans = _plan_children(context, scan, tables, wanted)
     count = len(child_plans)
     if pruning is not None:
@@ -83,6 +84,8 @@ def _plan_children(
 
 
 def _pruning(context: PlanContext, scan: Scan) -> Pruning | None:
+    if scan.has_moved_partitions:
+        return Pruning(scan.table.id, scan.levels, scan.filters)
     if not scan.child_scans or context.penalty("partition_pruning"):
         return None
     pruning = Pruning(scan.table.id, scan.levels, scan.filters)

@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
+from txndb.errors import ConcurrentUpdateError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
@@ -31,10 +34,31 @@ class Pruning:
         self._tests = {
             parent_id: self._conjunction_test(level, filters) for parent_id, level in levels.items()
         }
+        self._former_tests = {
+            parent_id: self._conjunction_test(replace(level, partition_bounds=level.former_bounds), filters)
+            for parent_id, level in levels.items()
+            if level.former_bounds is not None
+        }
 
     @property
     def prunes(self) -> bool:
         return any(self._tests.values())
+
+    def refuse_moved(self, values: Sequence[Datum], table_id: int = 0) -> None:
+        """Raise 40001 if matching rows may be in a partition that has moved since the snapshot (rule S3)."""
+        table_id = table_id or self._root
+        if not self._former_tests or table_id not in self._levels:
+            return
+        level = self._levels[table_id]
+        test = self._tests[table_id]
+        needed = {*level.table.child_ids, *level.moved_ids} if test is None else test(values)
+        former_test = self._former_tests.get(table_id)
+        if level.moved_ids & (needed if former_test is None else needed | former_test(values)):
+            raise ConcurrentUpdateError(
+                f'Table "{level.table.name}" gained or lost a partition after the transaction took its snapshot.'
+            )
+        for child_id in filter(needed.__contains__, level.table.child_ids):
+            self.refuse_moved(values, child_id)
 
     def partitions(self, values: Sequence[Datum], table_id: int = 0) -> list[int]:
         """Return the ids of the leaf partitions to read, in order."""

@@ -36,10 +36,10 @@ def unique_keys(scan: lo.Scan) -> list[set[int]]:
     if scan.child_scans is not None:
         return []
     columns = by_position(scan)
-    indexes = (index for index in scan.table.indexes if index.unique and index.valid and index.where < 0)
+    indexes = (index for index in scan.table.all_indexes if index.unique and index.valid and index.where < 0)
     return [
         {columns[position].id for position in index.columns}
-        for index in (scan.table.primary, *indexes)
+        for index in indexes
         if not has_outdated_keys(scan.table, index)
     ]
 

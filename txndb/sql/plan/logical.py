@@ -103,6 +103,10 @@ class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     table: TableDesc
     partition_bounds: PartitionBounds
     key: tuple[Expr, ...]
+    moved_ids: frozenset[int] = frozenset()
+    """The partitions that have joined or left the table since the snapshot. A scan that needs one fails (rule S3)."""
+    former_bounds: PartitionBounds | None = None
+    """The bounds at the snapshot, if a partition has moved."""
 
 
 class Scan(Logical, frozen=True, eq=False):
@@ -125,6 +129,11 @@ class Scan(Logical, frozen=True, eq=False):
     A child's column has the same id as this scan's column of the same name.
     """
     levels: dict[int, PartitionLevel] = {}
+
+    @property
+    def has_moved_partitions(self) -> bool:
+        """Whether each execution must check that it needs no partition that has moved since its snapshot."""
+        return any(level.moved_ids for level in self.levels.values())
 
 
 class VirtualScan(Logical, frozen=True, eq=False):

@@ -255,6 +255,9 @@ class PartitionPruning(Protocol):
     def partitions(self, values: Sequence[Datum]) -> list[int]:
         """Return the ids of the leaf partitions to read, given the results of the expressions in `self.values`."""
 
+    def refuse_moved(self, values: Sequence[Datum]) -> None:
+        """Raise 40001 if matching rows may be in a partition that has moved since the snapshot (rule S3)."""
+
 
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     """Concatenates the rows of a table's partitions or inheritance children. `pruning`, if set, selects among them."""

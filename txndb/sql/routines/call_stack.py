@@ -41,6 +41,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import PlannedStatement, converter
+from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.execution import Execution
@@ -84,7 +85,7 @@ class CallStack:
         self.session = session
         self.context = session.context
         self.running: list[RunningStatement] = []
-        self.view: ReadView | None = None
+        self.snapshot: SharedSnapshot | None = None
         """The snapshot that a stable or immutable function reads, or None to read the transaction's current state."""
         self.places: list[Callable[[], str]] = []
         """For each running function, outermost first, a callable that returns its line of an error's CONTEXT."""
@@ -99,6 +100,11 @@ class CallStack:
         self.commits = 0
         """The number of commits that procedures have made."""
         self._steps = 0
+
+    @property
+    def view(self) -> ReadView | None:
+        """The view of `snapshot`, if there is one."""
+        return None if self.snapshot is None else self.snapshot.view
 
     def step(self, count: int = 1) -> None:
         """Count CPU-only work, and yield to other tasks at intervals."""
@@ -180,7 +186,8 @@ class CallStack:
 
     def plan(self, source: Source) -> PlannedStatement:
         """Return a statement's plan, ready to run."""
-        _, found = wait(self.session.planner.planned(source, self.block))
+        adapt = None if self.snapshot is None else self.snapshot.adapt
+        _, found = wait(self.session.planner.planned(source, self.block, adapt))
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
         return PlannedStatement(found, self.context.info)
@@ -188,6 +195,8 @@ class CallStack:
     def is_current(self, planned: PlannedStatement) -> bool:
         """Return whether a cached plan is still valid."""
         catalog = self.block.bound()
+        if catalog is not None and self.snapshot is not None:
+            catalog = self.snapshot.adapt(catalog)
         found = planned.found
         return (
             catalog is not None
@@ -202,10 +211,14 @@ class CallStack:
     def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, Sequence[Row]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
         self.step(STEPS_OF_SQL)
-        x = self.context.exec_context(self.block, self.catalog(), ())
-        x.view = self.view or x.view
-        execution = Execution(self.session.transactions, self.block, found, x, values)
-        if self.view is None and found.by_key is not None and not found.has_variants:
+        block = self.block
+        snapshot = self.snapshot
+        catalog = block.bound() or wait(block.current_catalog())
+        x = self.context.exec_context(block, catalog if snapshot is None else snapshot.adapt(catalog), ())
+        if snapshot is not None:
+            x.view = snapshot.view
+        execution = Execution(self.session.transactions, block, found, x, values)
+        if snapshot is None and found.by_key is not None and not found.has_variants:
             count, rows = wait(execution.run_to_end())
             return (
                 (min(count, wanted), rows[:wanted])

@@ -34,6 +34,7 @@ from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatem
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
+from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
@@ -83,8 +84,9 @@ class Routines:
         alone = transactions.current is None and block.txn is not None
         if alone:  # Called functions must see an implicit transaction as the session's current one.
             transactions.current = block
-        view = call_stack.view
-        call_stack.view = x.view
+        snapshot = call_stack.snapshot
+        if snapshot is None or snapshot.view is not x.view:
+            call_stack.snapshot = SharedSnapshot(x.view, block)
         x.work.watchers = self.watchers
         call_stack.running.append(RunningStatement(x, relations, {}))
         try:
@@ -93,7 +95,7 @@ class Routines:
             call_stack.running.pop()
             if outer is not None:
                 call_stack.block = self._context.info.running = outer
-            call_stack.view = view
+            call_stack.snapshot = snapshot
             if alone:
                 transactions.detach_autocommit()
 
@@ -187,11 +189,11 @@ class Routines:
             interpreter = Interpreter(frame, code)
             work = partial(interpreter.run)
             call_stack.places.append(interpreter.where)
-        view = call_stack.view
+        snapshot = call_stack.snapshot
         steady = function.volatility != "v"
         call_stack.steady += steady
         if not steady:
-            call_stack.view = None
+            call_stack.snapshot = None
         try:
             return work() if len(call_stack.places) % CALLS_A_STACK else on_new_stack(work)
         except RecursionError:
@@ -205,7 +207,7 @@ class Routines:
         finally:
             call_stack.places.pop()
             call_stack.steady -= steady
-            call_stack.view = view
+            call_stack.snapshot = snapshot
 
     def call_procedure(self, found: Executable, params: Sequence[Datum], *, may_commit: bool) -> Datum:
         """Run CALL with the arguments that its plan computes, and return the row of output parameters."""

@@ -601,6 +601,12 @@ class Block:
             if mark.catalog is not None:
                 mark.catalog = mark.catalog.rebased(before, catalog)
         self.catalog = self.catalog.rebased(before, catalog)
+        self.mark_newer_facts()
+
+    def mark_newer_facts(self) -> None:
+        """Under snapshot isolation, mark in the catalog what is newer than the snapshot (rule S3)."""
+        if self.hidden_indexes is not None and self.catalog is not None:
+            self.catalog = self.catalog.with_newer_facts(self.hidden_indexes.newer_facts)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Return whether a plan that depends on the catalog look-ups `uses` is valid under the current lease.
@@ -901,6 +907,7 @@ class Block:
         if self.locks is not None:
             self.releasing = self.locks.rollback_to(savepoint.advisory)
         self.catalog = self.base if savepoint.catalog is None else savepoint.catalog
+        self.mark_newer_facts()
         if self.definitions is not None:
             self.definitions.resize(savepoint.definition_bytes, may_refuse=False)
         if self.open_objects is not savepoint.open_objects:
@@ -922,6 +929,7 @@ class Block:
             raise InternalError("DDL changed the catalog of a read-only transaction")
         self.catalog = catalog
         self.own_ddl = True
+        self.mark_newer_facts()
 
 
 @contextmanager

@@ -11,10 +11,12 @@ from weakref import WeakValueDictionary
 from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Charge
+from txndb.primitives.ids import Timestamp
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.leases import CatalogLeases
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
@@ -245,6 +247,10 @@ class SqlServices:
         if not isinstance(instance, kind):
             instance = self._shared[kind] = kind()
         return instance
+
+    async def catalog_at(self, read_ts: Timestamp) -> Catalog:
+        """Return the committed catalog as of a timestamp."""
+        return (await self.leases.acquire_at(self.kv.snapshot(read_ts))).catalog
 
     def _wake_lock_waiters(self, lock: bytes) -> None:
         """Wake the sessions that wait for an advisory lock, because it was released."""

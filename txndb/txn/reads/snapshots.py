@@ -231,6 +231,13 @@ class UnlockedRead(SnapshotReads):
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
         return self._attempt.buffer.first_key(start, end, self.savepoint) is not None
 
+    def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
+        # Ingested versions may lie below a closed timestamp, so only the leaseholder is sure to have them (rule G15).
+        for low, high in self._attempt.ingested_spans:
+            if low < end and start < high:
+                return None
+        return None if self.has_writes_in(start, end) else self.fix()
+
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         writes = self._attempt.buffer.values_at(self.savepoint, keys)
         cache = self._attempt.footprint.cache

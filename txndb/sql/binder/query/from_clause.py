@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import ConcurrentUpdateError, FeatureNotSupportedError, RetryError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
@@ -40,7 +40,7 @@ from txndb.sql.catalog.descriptors import (
     column_type,
     holds_index_expression,
 )
-from txndb.sql.catalog.inheritance import storage_tables_of
+from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
@@ -265,20 +265,43 @@ def _sequence_row(binder: BindsQueries, sequence: SequenceDesc) -> tuple[Logical
 
 
 def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> Scan:
-    """Build the scan for a table name, including its partitions or inheritance children."""
+    """Build the scan for a table name, including its partitions or inheritance children.
+
+    Every read of a table's rows is bound here, so this is where a plan gives up what is newer than its snapshot.
+    """
     st.scanned_tables.add(table.id)
+    table = _as_of_snapshot(st, table, only=only)
     if not has_descendants(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
     shared = {col.name: col for col in scan.columns[:-2]}
     child_scans = []
-    for child in () if only else storage_tables_of(st.catalog, table):
+    below = {one.id: _as_of_snapshot(st, one, only=only) for one in hierarchy_of(st.catalog, table)}
+    for stored in () if only else storage_tables_of(st.catalog, table):
+        child = below[stored.id]
         st.scanned_tables.add(child.id)
         own = zip(child.columns, make_scan(st, child, "").columns, strict=True)
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
         child_scans.append(Scan(tuple(cols), child, child.name, expressions=_held(st, child, cols)))
-    levels = levels_of(over_columns(st, scan.table, scan.columns), table)
+    levels = {} if only else levels_of(over_columns(st, scan.table, scan.columns), table)
     return Scan(scan.columns, scan.table, alias, child_scans=tuple(child_scans), levels=levels)
+
+
+def _as_of_snapshot(st: BindContext, table: TableDesc, *, only: bool) -> TableDesc:
+    """Return a table's descriptor without the facts that may be false at the snapshot, or raise 40001 (rule S3)."""
+    newer = st.catalog.newer_facts_of(table.id)
+    if newer is None:
+        return table
+    if newer.is_unreadable:
+        raise RetryError(
+            f'table "{table.name}" was created or rewritten after the statement began',
+            hint="Retry the transaction.",
+        )
+    if newer.moved_child_ids and not (only or table.strategy):  # Pruning decides about partitions.
+        raise ConcurrentUpdateError(
+            f'Table "{table.name}" gained or lost a child after the transaction took its snapshot.'
+        )
+    return newer.withheld_from(table)
 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:

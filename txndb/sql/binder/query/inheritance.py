@@ -89,12 +89,17 @@ def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
 
 def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
     """Return the `PartitionLevel` of this table and of each partitioned table below it, by table id."""
+    return {one.id: _level_of(exprs, one) for one in hierarchy_of(exprs.st.catalog, table) if one.strategy}
+
+
+def _level_of(exprs: ExprBinder, table: TableDesc) -> PartitionLevel:
     catalog = exprs.st.catalog
-    return {
-        one.id: PartitionLevel(one, bounds_of(catalog, one), partition_key(exprs, one))
-        for one in hierarchy_of(catalog, table)
-        if one.strategy
-    }
+    level = PartitionLevel(table, bounds_of(catalog, table), partition_key(exprs, table))
+    newer = catalog.newer_facts_of(table.id)
+    if newer is None or not newer.moved_child_ids:
+        return level
+    former_bounds = PartitionBounds(table, newer.former_children)
+    return replace(level, moved_ids=newer.moved_child_ids, former_bounds=former_bounds)
 
 
 def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:

@@ -62,6 +62,8 @@ class ChildSearch:
         for table in self.tables.values():
             async for rows in table.find(removed, x, lock, needs_one=needs_one):
                 if snapshot is not None and lock is Lock.EXCLUSIVE:
+                    # In a table that was rewritten, the timestamp of a row does not show its age.
+                    snapshot.require_visible(*table.codec.primary.spans[0])
                     await snapshot.require_unchanged(table.codec.primary.unique_keys(rows))
                 yield table, rows
 

@@ -20,7 +20,9 @@ class Append(Operator):
     async def _chosen(self, x: ExecContext) -> Iterable[Operator]:
         if self.pruning is None:
             return self.children.values()
-        return [self.children[one] for one in self.pruning.partitions(await x.call(self.values, ()))]
+        values = await x.call(self.values, ())
+        self.pruning.refuse_moved(values)
+        return [self.children[one] for one in self.pruning.partitions(values)]
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = []

@@ -7,7 +7,7 @@ valid while the catalog objects that it looked up are unchanged. Parsing, planni
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import partial
 
 from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
@@ -222,10 +222,17 @@ class Planner:
             else None
         )
 
-    async def planned(self, source: Source, block: Block) -> tuple[Catalog, Executable]:
-        """Return the catalog to run a query or DML statement with, and its compiled plan."""
+    async def planned(
+        self, source: Source, block: Block, adapt: Callable[[Catalog], Catalog] | None = None
+    ) -> tuple[Catalog, Executable]:
+        """Return the catalog to run a query or DML statement with, and its compiled plan.
+
+        A query that will read the snapshot of an earlier statement must `adapt` the catalog to that (rule S3).
+        """
         while True:
             catalog = block.bound() or await block.current_catalog()
+            if adapt is not None:
+                catalog = await interruptible(partial(adapt, catalog))
             try:
                 executable = await interruptible(partial(self.executable, catalog, source, block))
                 if not may_run(executable, block):
