@@ -19,6 +19,7 @@ from contextlib import ExitStack
 import pytest
 
 from txndb.clock import Clock
+from txndb.errors import RetryError
 from txndb.pgwire import frontend
 from txndb.resources.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
@@ -26,8 +27,10 @@ from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.session.at_once import AtOnce
 from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.queries.portals import Portal
+from txndb.sql.session.routing import Router
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
@@ -375,3 +378,40 @@ def test_fast_path_matches_the_regular_path_when_a_lock_wait_is_interrupted(pair
         answers.append(([(kind, body.split(b"\0D")[0]) for kind, body in ended], client.ask(update)))
     assert answers[0] == answers[1]
     assert [kind for kind, _ in answers[0][0]] == [b"2", b"T", b"E", b"Z"]
+
+
+def states_in(answer):
+    """Return the SQLSTATEs in an answer, and the transaction status that ends it."""
+    return [body.split(b"\0C")[1][:5] for kind, body in answer if kind == b"E"], answer[-1][1]
+
+
+LOOK_UPS = (
+    frontend.query("SELECT * FROM t WHERE k = 1"),
+    frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC,
+)
+
+
+@pytest.mark.parametrize(("error", "state"), [(RetryError("aborted"), b"40001"), (KeyError("bug"), b"XX000")])
+def test_error_in_the_callback_of_a_socket_fails_only_its_statement(pair, monkeypatch, error, state):
+    _, _, (client, _) = pair
+
+    def fail(*_args, **_options):
+        raise error
+
+    for step in ((Router, "route"), (AtOnce, "run")):
+        for request in LOOK_UPS:
+            client.ask(frontend.query("BEGIN"), request)
+            with monkeypatch.context() as patch:
+                patch.setattr(*step, fail)
+                assert states_in(*client.ask(request)) == ([state], b"E")
+            assert states_in(client.ask(frontend.query("ROLLBACK"), request)[1]) == ([], b"I")
+
+
+def test_aborted_transaction_under_snapshot_isolation_gets_40001_for_a_query_by_key(pair):
+    stack, (node, _), (older, _) = pair
+    older.ask(frontend.query("ALTER ROLE root SET txndb.compatibility = postgres18"))
+    younger = Client(stack, node, "on")
+    older.ask(frontend.query("BEGIN; SET deadlock_timeout = 1; SELECT 1"))
+    younger.ask(frontend.query("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE heap"), *LOOK_UPS[:1] * 3)
+    older.ask(frontend.query("ALTER TABLE heap ADD c int; COMMIT"))
+    assert states_in(*younger.ask(LOOK_UPS[0])) == ([b"40001"], b"E")

@@ -186,23 +186,28 @@ class PgConnection:
         None if it has been answered already, or waits for its turn.
         """
         queue = self.stream.queue
-        assert self._fast_path is not None
-        if self._skipping:
+        fast_path = self._fast_path
+        assert fast_path is not None
+        if self._skipping or fast_path.error is not None:
             return Route.GENERAL
-        if self._fast_path.is_left_to_task:
+        if fast_path.is_left_to_task:
             return Route.IN_BLOCK
-        if type(queue[0]) is frontend.Parse and len(queue) > 1:
-            try:
-                if not self._parse_cached(queue[0]):
+        try:
+            if type(queue[0]) is frontend.Parse and len(queue) > 1:
+                try:
+                    if not self._parse_cached(queue[0]):
+                        return Route.GENERAL
+                except TxndbError:  # The regular handler reports it.
                     return Route.GENERAL
-            except TxndbError:  # The regular handler reports it.
+                queue.popleft()
+                self._request_pending = True
+            route = fast_path.route()
+            if route is Route.BATCH and (self._portals or self._close_requested or not fast_path.submit()):
                 return Route.GENERAL
-            queue.popleft()
-            self._request_pending = True
-        route = self._fast_path.route()
-        if route is Route.BATCH and (self._portals or self._close_requested or not self._fast_path.submit()):
+            return None if route is Route.IN_BLOCK and fast_path.answer_at_once() else route
+        except Exception as error:  # noqa: BLE001 - see invariant 6
+            fast_path.fail(error)
             return Route.GENERAL
-        return None if route is Route.IN_BLOCK and self._fast_path.answer_at_once() else route
 
     def _finish_fast_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
@@ -460,7 +465,9 @@ class PgConnection:
             self._route = None
             if route is Route.BATCH:
                 continue
-            if route is Route.IN_BLOCK:
+            if fast_path.error is not None:
+                await self._answer_with_error(fast_path)
+            elif route is Route.IN_BLOCK:
                 await self._answer_in_block(fast_path)
             elif route is Route.SET and (executions := take_executions(queue, self._statements, session)):
                 await self._answer_executions(executions)
@@ -488,6 +495,18 @@ class PgConnection:
                 stream.flush()
             if stream.writing_paused:
                 await stream.drain()
+
+    async def _answer_with_error(self, fast_path: FastPath) -> None:
+        """Answer the next message with the error that the fast path has met."""
+        assert fast_path.error is not None
+        error = self._statement_error(fast_path.error)
+        fast_path.error = None
+        self._request_pending = True
+        if type(self.stream.queue.popleft()) is frontend.Query:
+            await self._simple_error(error)
+            self._send_ready()
+        else:
+            await self._extended_error(error)
 
     async def _answer_in_block(self, fast_path: FastPath) -> None:
         """Run a statement whose route is IN_BLOCK, and send its result and ReadyForQuery."""

@@ -66,6 +66,14 @@ class FastPath:
         """The result of a statement that has run at once, if the connection's task has to send it."""
         self.is_left_to_task = False
         """Whether a statement has left the admission queue unanswered, so that `run_in_block` must follow."""
+        self.error: Exception | None = None
+        """The error with which the connection's task must answer the message at the head of the queue."""
+
+    def fail(self, error: Exception) -> None:
+        """Give up the statement at the head of the queue, because routing or starting it has raised an error."""
+        self.error = error
+        self._unstarted = None
+        self._session.at_once.forget()
 
     def route(self) -> Route:
         """Return the route of the statement at the head of the queue. Any other message has the general route."""
@@ -135,9 +143,8 @@ class FastPath:
         stream = self._stream
         try:
             self.is_left_to_task = not (may_run and self._answer())
-        except Exception:
-            log.exception("closing a client connection: could not run its queued statement")
-            stream.hang_up()
+        except Exception as error:  # noqa: BLE001 - it fails the statement
+            self.fail(error)
         if may_run and self.is_left_to_task:
             stream.resume()
         else:
@@ -153,7 +160,11 @@ class FastPath:
             self._result = result
             return False
         self._take_messages()
-        self._finish(answer)
+        try:
+            self._finish(answer)
+        except Exception:
+            log.exception("closing a client connection: could not send the result of its statement")
+            self._stream.hang_up()
         return True
 
     def _quick_answer(self, result: Result) -> bytes | None:

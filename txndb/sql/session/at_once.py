@@ -133,10 +133,10 @@ class AtOnce:
         context.begin_statement(block, catalog, self._guard.began_us)
         context.label_locks(block, source.text)
         view: KeyedView | None = None if block.reads_snapshots else block.txn or block.snapshot
-        if block.has_one_snapshot:
-            view = cast(KeyedView, block.statement_view())
         chosen: Executable | None = executable
         try:
+            if block.has_one_snapshot:
+                view = cast(KeyedView, block.statement_view())
             values = source.values(executable, params, context.env)
             if executable.has_variants:
                 locks_reads = view is not None and view is block.txn
