@@ -16,6 +16,7 @@ from tests.support.cluster.columnar import (
 )
 from txndb.cluster.columnar import dispatch
 from txndb.errors import ColumnarMemoryError, SqlError
+from txndb.sql.ddl import backfill
 from txndb.storage.duck import DuckConnection
 
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
@@ -236,3 +237,22 @@ def test_explain_analyze_includes_the_time_of_a_columnar_subplan():
     plan = json.loads(text)[0]["Plan"]
     assert plan["Columnar Limited By"] == "the aggregate stddev(integer) is not supported"
     assert plan["Actual Total Time"] >= plan["Plans"][0]["Actual Total Time"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "READ COMMITTED"])
+def test_query_sees_the_bulk_writes_of_its_own_transaction(level, monkeypatch):
+    monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 4)
+    world = with_table()
+    world.at(1, "ALTER ROLE root SET txndb.compatibility = postgres18")
+    for node in (1, 2, 3):
+        connection = forced(world, node)
+        query = f"SELECT sum(k) FROM staged{node}"
+        world.execute(
+            connection, f"BEGIN ISOLATION LEVEL {level}", f"CREATE TABLE staged{node} (k int)", query
+        )
+        world.execute(connection, f"INSERT INTO staged{node} SELECT k FROM t")
+        world.execute(connection, f"ALTER TABLE staged{node} ADD PRIMARY KEY (k)")
+        assert outcome(world, connection, query) == LOCKS
+        expected = world.execute(connection, "SELECT sum(k) FROM t")
+        assert world.execute(connection, query) == world.execute(connection, "COMMIT", query) == expected
