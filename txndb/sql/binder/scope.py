@@ -154,6 +154,10 @@ class BindContext:
     """Whether the statement scans a system relation or calls a function that reads the catalog."""
     resolves_names = False
     """Whether the statement casts to regclass or a similar type, which looks up object names at run time."""
+    session_value_count = 0
+    """How often `current_user` or the like was bound. Such a value becomes a constant, because each role has its own
+    plans, so only this count shows that an expression depends on the session.
+    """
     shares_snapshot = False
     """Whether the statement calls a stable or immutable user-defined function.
 

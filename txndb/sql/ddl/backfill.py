@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from txndb.encoding.keys import index_span_of
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import RetryError, SqlError, sql_error
+from txndb.errors import InternalError, RetryError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
 from txndb.releases.versions import Since
@@ -31,6 +31,7 @@ from txndb.sql.binder.modify.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.replacements import Rewrite, record_replacement
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_columns import (
@@ -333,6 +334,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
     index = without_key_version(index)  # It may be a copy of a partitioned table's index.
     table = replace(table, indexes=(index,))
     codec = TableCodec(table)
+    c.filled.append(table)
     entries = NewEntries(codec, codec.secondary, c.x)
     complete = computing_virtual(c, table, [index])
 
@@ -362,6 +364,7 @@ async def rewrite_table(
     finished = tuple(index for index in new.indexes if index.valid)
     source = TableCodec(old)
     target = TableCodec(replace(new, indexes=finished))
+    c.filled.append(target.table)
     indexes = (target.primary, *target.secondary)
     entries = NewEntries(target, indexes, c.x)
     complete = computing(c, new, bind_index_columns(c, new, finished if computed is None else computed))
@@ -380,6 +383,25 @@ async def rewrite_table(
         c.discard(old, *old.all_indexes)
         if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
             await _hide_rewrite_from_slots(c, old, new, writer)
+
+
+def check_entries_stay(c: DdlContext, before: Catalog) -> None:
+    """After any DDL, refuse a change after which an index would be looked for under other keys than it has."""
+    changes = c.catalog.changes_since(before)
+    earlier = [table for table, _ in changes if isinstance(table, TableDesc)]
+    written = {
+        index.id: _key_format(table, index) for table in (*c.filled, *earlier) for index in table.all_indexes
+    }
+    for _, table in changes:
+        if not isinstance(table, TableDesc) or table.strategy:
+            continue
+        for index in table.all_indexes:
+            if index.id in written and written[index.id] != _key_format(table, index):
+                raise InternalError(f'index {index.id} of table "{table.name}" would move without a rewrite')
+
+
+def _key_format(table: TableDesc, index: IndexDesc) -> object:
+    return table.location_of(index), index.buckets, index.unique, index.descending
 
 
 async def _hide_rewrite_from_slots(

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, InternalError, sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import CREATE
 from txndb.sql.catalog.descriptors import GROUP_KEY_OIDS, Group, TableDesc, TablespaceDesc, column_type
@@ -91,12 +91,9 @@ def check_colocated_tables(c: DdlContext, before: Catalog) -> None:
     """After any DDL, refuse a primary key that cannot choose a bucket, and say what stays outside a group."""
     for was, now in c.catalog.changes_since(before):
         earlier = was if isinstance(was, TableDesc) else None
-        if isinstance(now, TableDesc) and (now.group or (earlier and earlier.group)):
-            if now.group is not None:
-                check_group_key(now)
-                _note_outsiders(c, earlier if earlier and earlier.group == now.group else None, now)
-            if earlier is not None and not now.strategy:
-                _check_entries_stay(earlier, now)
+        if isinstance(now, TableDesc) and now.group is not None:
+            check_group_key(now)
+            _note_outsiders(c, earlier if earlier and earlier.group == now.group else None, now)
 
 
 def check_group_key(table: TableDesc) -> None:
@@ -134,14 +131,4 @@ def _note_outsiders(c: DdlContext, earlier: TableDesc | None, table: TableDesc) 
                 f'index "{index.name}" stays outside {group}',
                 detail=f'Only plain B-tree indexes that begin with "{key_name}" are co-located. '
                 "A write that changes another index commits in several ranges.",
-            )
-
-
-def _check_entries_stay(earlier: TableDesc, table: TableDesc) -> None:
-    """Refuse a change after which an index would be looked for where its entries are not."""
-    places = {index.index_id: index for index in earlier.locations}
-    for index in table.locations:
-        if places.get(index.index_id, index) != index:
-            raise InternalError(
-                f'index {index.index_id} of table "{table.name}" would move without a rewrite'
             )

@@ -79,6 +79,8 @@ class DdlContext:
     """The objects that CASCADE dropped. One NOTICE reports them at the end."""
     unbuilt: list[tuple[int, int]] = field(default_factory=list)
     """The (table id, index id) of each index to backfill after the commit."""
+    filled: list[TableDesc] = field(default_factory=list)
+    """The descriptors according to which the statement has written the entries of new indexes."""
     unfilled: tuple[TemplateSnapshot, DatabaseDesc] | None = None
     """A template, and the new database into which it is still to be copied before the commit."""
     has_changed_large_objects: bool = False
@@ -222,6 +224,10 @@ class DdlContext:
         known = {one.index_id: one for one in stored.locations} if isinstance(stored, TableDesc) else {}
         for index in indexes:
             self.discard_keys(known.get(index.id) or table.location_of(index))
+            # Releases 0.15 and 0.16 filled the index of an exclusion constraint in the place of a plain one.
+            plain = replace(index, method="btree", operators=())
+            if index.operators and isinstance(stored, TableDesc) and stored.is_colocated(plain):
+                self.discard_keys(stored.location_of(plain))
 
     def discard_keys(self, location: IndexLocation) -> None:
         self.txn.put(garbage_key(location), b"\x01")

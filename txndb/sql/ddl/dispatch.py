@@ -34,6 +34,7 @@ from txndb.sql.ddl import (
 from txndb.sql.ddl.acl import grants, memberships, owned, policies
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
+from txndb.sql.ddl.backfill import check_entries_stay
 from txndb.sql.ddl.colocation import check_colocated_tables
 from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
@@ -51,6 +52,7 @@ from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.reference_tables import check_reference_tables
 from txndb.sql.ddl.role_names import find_role
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
+from txndb.sql.ddl.session_values import check_session_values
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
@@ -225,6 +227,8 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     owners.propagate_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
     check_colocated_tables(c, before)
+    check_entries_stay(c, before)
+    check_session_values(c, before)
     check_reference_tables(c, before)
     check_partition_key_types(c, before)
     collations.record_collation_versions(c, before)

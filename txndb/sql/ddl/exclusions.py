@@ -105,19 +105,23 @@ async def add_exclusion(
     parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)
     on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))
-    await create_index(c, replace(node.index, table=on, name=name, method="btree", storage=ast.Storage()))
+
+    def as_constraint(plain: IndexDesc) -> IndexDesc:
+        index = replace(
+            plain,
+            name=constraint_name(table, name, parts, "excl"),
+            constraint=True,
+            method=method,
+            operators=node.operators,
+            deferral=DEFERRALS[node.deferral],
+            temporal_key=temporal_key,
+        )
+        return with_storage(c, index, node.index.storage)
+
+    ordered = replace(node.index, table=on, name=name, method="btree", storage=ast.Storage())
+    await create_index(c, ordered, as_constraint)
     table = c.current(table)
-    index = replace(
-        table.indexes[-1],
-        name=constraint_name(table, name, parts, "excl"),
-        constraint=True,
-        method=method,
-        operators=node.operators,
-        deferral=DEFERRALS[node.deferral],
-        temporal_key=temporal_key,
-    )
-    table = table.with_index(with_storage(c, index, node.index.storage))
-    await test_exclusions(c, table, [index])
+    await test_exclusions(c, table, table.indexes[-1:])
     return table
 
 

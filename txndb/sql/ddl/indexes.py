@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -41,9 +41,14 @@ _ORDERED = re.compile(
 _ALIKE = ({"text", "varchar", "bpchar", "citext"}, {"inet", "cidr"}, {"bit", "varbit"}, {"oid", "int4"})
 
 
-async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
+async def create_index(
+    c: DdlContext, node: ast.CreateIndex, as_constraint: Callable[[IndexDesc], IndexDesc] | None = None
+) -> str:
     """Run CREATE INDEX, with the backfill in the same transaction (rule D7). CONCURRENTLY defers the backfill until
-    after the commit, and resumes an invalid index with the same name and definition."""
+    after the commit, and resumes an invalid index with the same name and definition.
+
+    `as_constraint` completes the descriptor of a constraint's index, which decides where the entries are stored.
+    """
     _check_method(c, node)
     old = find_table(c.catalog, c.info, node.table)
     c.check_no_pending_checks(old, "CREATE INDEX")
@@ -58,6 +63,8 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
             return "CREATE INDEX"
     if not c.check_name_free(table.schema_id, index.name, node.if_not_exists):
         return "CREATE INDEX"
+    if as_constraint is not None:
+        index = as_constraint(index)
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
     # Only indexes from before cluster version 5 add stored columns.
     if not later and table.stored_width > old.stored_width:

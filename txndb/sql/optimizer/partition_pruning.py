@@ -75,6 +75,8 @@ class Pruning:
         return len(self.values) - 1
 
     def _conjunction_test(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
+        if not level.may_prune:
+            return None
         if len(level.key) > 1:
             equal = [
                 [operand for term in conditions for op, operand in _key_comparisons(part, term) if op == "="]

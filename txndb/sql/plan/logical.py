@@ -103,6 +103,8 @@ class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     table: TableDesc
     partition_bounds: PartitionBounds
     key: tuple[Expr, ...]
+    may_prune: bool = True
+    """False if the key depends on the session, so that another session's rows may be in any partition."""
     moved_ids: frozenset[int] = frozenset()
     """The partitions that have joined or left the table since the snapshot. A scan that needs one fails (rule S3)."""
     former_bounds: PartitionBounds | None = None

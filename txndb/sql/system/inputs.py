@@ -63,8 +63,9 @@ def _check_domains(env: EvalContext, value: Datum, type_: SqlType, domain_id: in
     """Raise the error of the first domain constraint that a value, or a part of it, violates."""
     if not domain_id and type_.oid < ROW_TYPES:
         return
-    derived: Any = session_of(env).catalog.derived
-    key = ("domain checks", type_, domain_id)
+    session = session_of(env)
+    derived: Any = session.catalog.derived
+    key = ("domain checks", type_, domain_id, session.info.privileges_key)
     if key not in derived:
         st = _bind_context(env)
         checked = ExprBinder(st, Scope(), no_rows).in_domain(Param(type_, 0), domain_id)

@@ -336,7 +336,10 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
     for column, col in zip(table.columns, cols, strict=True):
         if column.generated is None or not holds_index_expression(column):
             continue
+        count_before = st.session_value_count
         expr = binder.bind(restore(st.catalog, column.generated, table))
+        if st.session_value_count > count_before:
+            continue  # Each writer has stored its own value.
         # Releases before 0.10 ignored some collations, so no query can use the keys that they built from such
         # expressions.
         has_same_order = expr.type.collation is None or col.type.ordering == expr.type.ordering

@@ -94,7 +94,10 @@ def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
 
 def _level_of(exprs: ExprBinder, table: TableDesc) -> PartitionLevel:
     catalog = exprs.st.catalog
-    level = PartitionLevel(table, bounds_of(catalog, table), partition_key(exprs, table))
+    count_before = exprs.st.session_value_count
+    key = partition_key(exprs, table)
+    may_prune = exprs.st.session_value_count == count_before
+    level = PartitionLevel(table, bounds_of(catalog, table), key, may_prune=may_prune)
     newer = catalog.newer_facts_of(table.id)
     if newer is None or not newer.moved_child_ids:
         return level

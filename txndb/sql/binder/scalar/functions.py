@@ -396,8 +396,10 @@ def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
         return make_function(st, name, [], ())
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
         role_id = st.info.session_role_id if name in ("session_user", "system_user") else st.info.role_id
+        st.session_value_count += 1
         return Const(NAME, role_name(st.catalog, role_id))
     if name == "current_catalog":
+        st.session_value_count += 1
         return Const(NAME, st.info.database)
     if name == "current_schema":
         return make_function(st, "current_schema", [], ())

@@ -82,7 +82,8 @@ class ReferentialAction:
         self._fires_without_rows = self.writes and any(
             not trigger.for_each_row for trigger in reference.child.table.triggers
         )
-        self._statement: ModifyTable | None = None
+        self._statements: dict[str, ModifyTable] = {}
+        """The compiled statement by `privileges_key`, because a default or a check may use `session_user`."""
 
     def new_cache(self, upcoming: UpcomingKeys, x: ExecContext) -> ChildCache:
         """Return a cache for the children of keys that `apply` is going to get one at a time."""
@@ -231,9 +232,10 @@ class ReferentialAction:
 
     def statement(self, x: ExecContext) -> ModifyTable:
         """Return the UPDATE or DELETE of the child table. It scans nothing: the caller passes it the rows."""
-        if self._statement is None:
-            self._statement = self._compile(x)
-        return self._statement
+        key = session_of(x.env).info.privileges_key
+        if key not in self._statements:
+            self._statements[key] = self._compile(x)
+        return self._statements[key]
 
     def _compile(self, x: ExecContext) -> ModifyTable:
         reference = self.reference
