@@ -88,6 +88,33 @@ def test_all_partitions_have_the_same_types_whatever_their_values(bank) -> None:
         read_table(path, "t").compute()
 
 
+def test_plain_numeric_columns_can_be_computed_with(bank) -> None:
+    path, connection = bank
+    connection.execute(
+        "CREATE TABLE t (k int PRIMARY KEY, quantity int, price numeric, huge numeric, absent numeric);"
+        "INSERT INTO t VALUES (1, 2, 9.25, 1e37), (2, 2, 9.5, -1e-38), (3, 2, NULL, NULL)"
+    )
+    connection.execute("ALTER TABLE t SPLIT AT VALUES (2), (4)")
+    frame = read_table(path, "t")
+    assert (frame.price * frame.quantity + 1).compute().tolist()[:2] == [Decimal("19.5"), 20]
+    assert (frame.price * frame.price).compute().iloc[1] == Decimal("90.25")
+    assert frame.groupby("quantity").price.sum().compute().tolist() == [Decimal("18.75")]
+    floats = frame.astype({"price": "float64[pyarrow]"})
+    assert floats.groupby("quantity").price.mean().compute().tolist() == [pytest.approx(9.375)]
+    assert frame.huge.compute().tolist()[:2] == [Decimal("1e37"), Decimal("-1e-38")]
+
+
+def test_read_fails_when_the_node_is_silent_for_the_timeout(bank) -> None:
+    with pytest.raises(txndb.OperationalError, match="sent nothing"):
+        read_table(
+            bank[0],
+            "accounts",
+            where="pg_sleep(id * 1000) IS NULL",
+            timeout=timedelta(seconds=0.2),
+            retry_for=timedelta(0),
+        ).compute()
+
+
 def test_mistakes_are_reported_before_any_task_runs(bank, monkeypatch) -> None:
     path, _ = bank
     for sqlstate, call in {

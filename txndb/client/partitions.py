@@ -8,6 +8,8 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
+import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -21,9 +23,10 @@ from txndb.client.cursor import Cursor
 from txndb.client.dataframes import has_fitted_decimals
 from txndb.client.dial import Dialer, TcpDialer
 from txndb.client.errors import Error
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession
 from txndb.client.routing import AVOID_S, dialer_for, host_and_port, open_advertised
 from txndb.client.target import Target
-from txndb.client.waiting import Waiter
+from txndb.client.waiting import BlockingWaiter, Waiter, finish
 from txndb.client.wire import Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
@@ -47,6 +50,8 @@ class Source(msgspec.Struct, frozen=True):
     target: Target
     settings: dict[str, str]
     retry_s: float
+    timeout_s: float | None = None
+    """How long a node may be silent before the attempt counts as failed."""
 
 
 class Partition(msgspec.Struct, frozen=True):
@@ -83,7 +88,20 @@ def read_partition(
     source: Source, partition: Partition, columns: Sequence[str] | None, where: str = ""
 ) -> Any:
     """Return the named columns, or all, of the partition's rows that meet `where`, as a `pyarrow.Table`."""
-    return _query(source, partition, columns, where, Cursor.fetch_arrow_table)
+    return _query(source, partition, _select_list(columns), where, Cursor.fetch_arrow_table)
+
+
+def count_digits(
+    source: Source, partition: Partition, columns: Sequence[str], where: str
+) -> list[tuple[int, int]]:
+    """Return the most digits before and after the point that each `numeric` column has in a partition."""
+    counts = (
+        f"coalesce(length(trunc(greatest(abs(min({name})), abs(max({name}))))::text), 0), "
+        f"coalesce(max(scale({name})), 0)"
+        for name in map(_quoted, columns)
+    )
+    (row,) = _query(source, partition, ", ".join(counts), where, Cursor.fetchall)
+    return list(zip(row[::2], row[1::2], strict=True))
 
 
 def describe_partition(
@@ -96,17 +114,20 @@ def describe_partition(
         fitted = [has_fitted_decimals(column, cursor.connection.loaders) for column in cursor.result_columns]
         return cursor.fetch_arrow_table().schema, fitted
 
-    return _query(source, empty, columns, where, describe)
+    return _query(source, empty, _select_list(columns), where, describe)
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _select_list(columns: Sequence[str] | None) -> str:
+    return "*" if columns is None else ", ".join(map(_quoted, columns))
 
 
 def _query(
-    source: Source,
-    partition: Partition,
-    columns: Sequence[str] | None,
-    where: str,
-    fetch: Callable[[Cursor], T],
+    source: Source, partition: Partition, selected: str, where: str, fetch: Callable[[Cursor], T]
 ) -> T:
-    selected = "*" if columns is None else ", ".join('"' + name.replace('"', '""') + '"' for name in columns)
     sql = f"SELECT {selected} FROM {partition.table_name} AS OF SYSTEM TIME {partition.as_of}"
     sql += f" WHERE {partition.condition}"
     if where:
@@ -133,7 +154,9 @@ def _retrying(
             dialer_for(target) if target.embedded else _ReplicaDialer(target, replicas, cluster_id, attempt)
         )
         try:
-            with closing(Connection(dialer, autocommit=True, settings=settings)) as connection:
+            waiter = BlockingWaiter() if source.timeout_s is None else _TimedWaiter(source.timeout_s)
+            options = ConnectOptions(paramstyle="pyformat", autocommit=True, settings=settings)
+            with closing(Connection(finish(ProtocolSession.open(dialer, waiter, options)))) as connection:
                 return work(connection)
         except Error as error:
             if deadline_s is None:
@@ -146,6 +169,25 @@ def _retrying(
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
         attempt += 1
+
+
+class _TimedWaiter(BlockingWaiter):
+    """Gives a connection up when the server has been silent for a time. A frozen node enforces no timeout itself."""
+
+    blocks = False
+
+    def __init__(self, limit_s: float) -> None:
+        self._limit_s = limit_s
+        self._left_s = limit_s
+
+    async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
+        wait_s = self._left_s if timeout_s is None else min(timeout_s, self._left_s)
+        occurred = await super().ready(sock, events, wait_s)
+        self._left_s = self._limit_s if occurred else self._left_s - wait_s
+        if self._left_s <= 0:
+            self._left_s = self._limit_s  # The dialer may go on to another node.
+            raise TimeoutError(errno.ETIMEDOUT, f"the server sent nothing for {self._limit_s:g} s")
+        return occurred
 
 
 class _ReplicaDialer:
