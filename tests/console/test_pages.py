@@ -16,6 +16,8 @@ from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
 from txndb.releases.versions import Since
+from txndb.sql.explain import describe
+from txndb.sql.plan import physical
 from txndb.sql.session.statement_stats import BOUNDS_US
 
 
@@ -198,6 +200,12 @@ def test_console_works_when_a_node_runs_an_earlier_release_and_when_quorum_is_lo
     assert "node 3 (no answer) and node 1 (older version)" in world.text("statements")
     assert "not serving" in world.text("overview")
     assert "t | defaultdb.public | no quorum | 2 |" in world.text("tables")
+
+
+def test_every_kind_of_plan_operator_can_be_described():
+    kinds = [kind for kind in vars(physical).values() if isinstance(kind, type)]
+    operators = {kind for kind in kinds if issubclass(kind, physical.Physical) and not kind.__subclasses__()}
+    assert operators <= describe._DESCRIBERS.keys()
 
 
 def test_contention_page_shows_a_wait_with_both_statements():

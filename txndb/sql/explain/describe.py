@@ -427,6 +427,7 @@ _DESCRIBERS: Final[dict[type, Callable[[PlanDescriber, Any, Wanted], Node]]] = {
     ),
     ph.LimitRows: lambda self, limit, wanted: Node("Limit", children=[self._input(limit.input, wanted)]),
     ph.ColumnarRows: lambda self, part, _: describe_columnar(part.query, self._printer, self._scans),
+    ph.ColumnarChoice: lambda self, choice, _: self._whole(choice.on_rows),
     ph.ProjectRows: PlanDescriber._projection,
     ph.FilterRows: PlanDescriber._filter,
     ph.ApplyRows: PlanDescriber._subquery,
