@@ -204,3 +204,7 @@ class Since:
 
     AMCHECK: Final = 17
     """The extension amcheck."""
+    CORRECTED_EXPRESSIONS: Final = 17
+    """A stored definition marks the expressions that have their corrected meaning (`binder.scalar.compat`)."""
+    PUBLIC_COMMENTS: Final = 17
+    """Each database has its own comment on the schema `public`."""

@@ -142,6 +142,7 @@ class Selection:
             default_acls=template.default_acls,
             public_owner_id=template.public_owner_id,
             public_dropped=template.public_dropped,
+            public_comment=template.public_comment,
             public_acl=template.public_acl,
             large_objects_id=template.large_objects_id,
             has_large_object_comments=template.has_large_object_comments,

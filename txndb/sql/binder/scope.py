@@ -275,6 +275,16 @@ class BindContext:
                 hint="See txndb_cluster_version in /metrics.",
             )
 
+    def corrects(self, node: ast.Correctable) -> bool:
+        """Return whether an expression has its corrected meaning, and record that if it is to be stored."""
+        if node.is_uncorrected:
+            return False
+        if resolver := self.resolving(node):
+            if self.cluster_version < Since.CORRECTED_EXPRESSIONS:
+                return False
+            resolver.corrected.add(node.pos)
+        return True
+
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """Create a column with a new id."""
         self._columns += 1

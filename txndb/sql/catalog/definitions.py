@@ -14,6 +14,7 @@ A definition is a tree of `Node`s in which every name is resolved. `binder.defin
     attributes(owner)                   all attributes of the composite type that a function in FROM returns
     function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
     member(extension, expression)       an expression whose function or operator belongs to an extension
+    corrected(expression)               an expression that would have an older meaning without this mark
     type(oid, typmod)                   a type or a domain
     constant(type, value)               the value is text, or for types that the catalog defines one of:
     label(number), object(id), by name(text), array(items), bounds(array, lower bounds),

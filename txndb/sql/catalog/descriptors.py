@@ -922,6 +922,8 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     default_acls: tuple[DefaultAcl, ...] = ()
     public_owner_id: int = DATABASE_OWNER_ID
     public_dropped: bool = False
+    public_comment: str | None = None
+    """None stands for the comment in the shared descriptor, or else PostgreSQL's default."""
     public_acl: Acl | None = None
     """The `public_*` fields describe the schema `public` in this database, because all databases share its
     descriptor.

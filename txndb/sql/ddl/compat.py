@@ -83,6 +83,9 @@ class _TextContext(BindContext):
 
     uses: tuple[int, ...] = ()
 
+    def corrects(self, node: ast.Correctable) -> bool:
+        return False
+
     def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
         if name.schema is None and self.virtual.find("pg_catalog", name.name, self.info.postgres) is None:
             for schema in self.catalog.schemas_named(self.info.database_id, self.info.search_path):

@@ -116,6 +116,8 @@ def must_allow_results(c: DdlContext, before: Catalog) -> None:
         if now is None:
             continue
         for used in map(c.catalog.by_id, sorted(_types_of(now) - _types_of(was))):
+            if isinstance(used, TypeDesc) and used.range_id:  # A multirange has the privileges of its range.
+                used = c.catalog.by_id(used.range_id)
             if isinstance(used, TypeDesc):
                 c.acl_checker.must_have(used, USAGE)
         schema_id = getattr(now, "schema_id", 0)

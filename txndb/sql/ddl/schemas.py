@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
@@ -57,8 +58,17 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
         return "CREATE SCHEMA"
     if name == "public":
         made = c.owned(SchemaDesc(0, name), owner.id)
+        no_comment = "" if c.kv.version_in_use >= Since.PUBLIC_COMMENTS else None
         c.apply(
-            [replace(c.database, public_dropped=False, public_owner_id=owner.id, public_acl=acl_of(made))]
+            [
+                replace(
+                    c.database,
+                    public_dropped=False,
+                    public_comment=no_comment,
+                    public_owner_id=owner.id,
+                    public_acl=acl_of(made),
+                )
+            ]
         )
     else:
         c.apply([c.owned(SchemaDesc(await c.new_ids(1), name, database_id=c.info.database_id), owner.id)])
@@ -215,6 +225,9 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
             if (index := c.index(node.name)) is None:
                 raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.name}" does not exist')
             c.apply([index[0].with_index(replace(index[1], comment=text))])
+        case ObjectKind.SCHEMA if node.name.name == "public" and c.kv.version_in_use >= Since.PUBLIC_COMMENTS:
+            find_owned(c, node.kind, node.name)
+            c.apply([replace(c.database, public_comment=text)])
         case _:
             found = (find_object if node.kind in _KINDS else find_owned)(c, node.kind, node.name)
             assert found is not None

@@ -25,6 +25,7 @@ from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, SqlType, is_range
+from txndb.sql.types.nested.multiranges import NO_RANGES
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.ordering import group_key
 from txndb.txn.api import Lock, ReadView
@@ -50,7 +51,7 @@ class Exclusion:
     def _span(self, row: Row) -> bytes | None:
         """Return the key prefix of the index entries that a row may conflict with, or None if it cannot conflict."""
         values = [row[position] for position in self._index.columns]
-        if self._index.index.temporal_key and values[-1] == EMPTY:
+        if self._index.index.temporal_key and values[-1] in (EMPTY, NO_RANGES):
             table = self._codec.table
             column = table.column_at(self._index.columns[-1]).name
             message = f'empty WITHOUT OVERLAPS value found in column "{column}" in relation "{table.name}"'

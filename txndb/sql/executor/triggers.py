@@ -60,6 +60,17 @@ async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None
             routines_of(x.env).fire(firing)
 
 
+def _with_generated(table: TableDesc, assigned: Collection[int]) -> list[int]:
+    """Return the assigned columns and the generated ones that follow them. A BEFORE trigger may change any input."""
+    has_before = any(t.for_each_row and t.timing == "BEFORE" and "UPDATE" in t.events for t in table.triggers)
+    generated = (
+        column.position
+        for column in table.columns
+        if column.generated and (has_before or any(p in assigned for p in column.generated.own_columns))
+    )
+    return [*assigned, *generated]
+
+
 class Triggers:
     """The triggers of one table for one event (INSERT, UPDATE or DELETE), during one execution of a statement.
 
@@ -88,13 +99,14 @@ class Triggers:
             x.work.triggers = TriggerState()
         self._captures = x.work.triggers.captures
         states = ("A", "R" if x.env.is_replica else "O")
+        updated = _with_generated(table, assigned) if any(t.columns for t in table.triggers) else ()
         self._all = [
             t
             for t in table.triggers
             if event in t.events
             and t.state in states
             and (rows if t.for_each_row else named)
-            and (event != "UPDATE" or not t.columns or any(p in assigned for p in t.columns))
+            and (event != "UPDATE" or not t.columns or any(p in updated for p in t.columns))
         ]
         self.before_rows = [t for t in self._all if t.for_each_row and t.timing != "AFTER"]
         after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]

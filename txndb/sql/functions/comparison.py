@@ -9,6 +9,7 @@ from itertools import permutations
 from typing import Any, Final
 
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.functions.definition import (
     Builtin,
     Function,
@@ -25,6 +26,7 @@ from txndb.sql.types.core import (
     ANYENUM,
     BOOL,
     BPCHAR,
+    CITEXT,
     DATE,
     DEFINITIONS,
     FLOAT4,
@@ -45,6 +47,7 @@ from txndb.sql.types.core import (
     SqlType,
     type_by_oid,
 )
+from txndb.sql.types.lettercase import lower
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import record_key, sort_key
@@ -53,6 +56,7 @@ from txndb.sql.types.representations import strip_blanks
 Test = Callable[[Datum, Datum], bool]
 
 WORDS: Final = {"=": "eq", "<>": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
+PATTERN_SYMBOLS: Final = ("~<~", "~<=~", "~>~", "~>=~")
 _TYPES: Final = [type_by_oid(oid) for oid, one in DEFINITIONS.items() if one.comparisons]
 _KEY_SOURCES: Final = {BPCHAR: "{}.rstrip(' ')", INTERVAL: "interval_key({})"}
 
@@ -120,10 +124,17 @@ def _operators(symbol: str, word: str) -> Iterator[Operator]:
 
 def _pattern_operators() -> Iterator[Operator]:
     """Yield `~<~` and its relatives, which compare text by code point whatever its collation."""
-    for symbol in ("<", "<=", ">", ">="):
-        test = getattr(op, WORDS[symbol])
-        yield Operator(f"~{symbol}~", (TEXT, TEXT), BOOL, test)
-        yield Operator(f"~{symbol}~", (BPCHAR, BPCHAR), BOOL, _keyed(test, strip_blanks, strip_blanks))
+    for symbol in PATTERN_SYMBOLS:
+        test = getattr(op, WORDS[symbol.strip("~")])
+        yield Operator(symbol, (TEXT, TEXT), BOOL, test)
+        yield Operator(symbol, (BPCHAR, BPCHAR), BOOL, _keyed(test, strip_blanks, strip_blanks))
+        yield Operator(
+            symbol,
+            (CITEXT, CITEXT),
+            BOOL,
+            _keyed(test, lower, lower),
+            stored_since=Since.CORRECTED_EXPRESSIONS,
+        )
 
 
 def _count_nulls(*values: Datum) -> int:

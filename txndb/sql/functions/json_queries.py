@@ -54,6 +54,8 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
     omits_quotes: bool
     raises_on_empty: bool
     raises_on_error: bool
+    keeps_json_text: bool = False
+    """Whether JSON_VALUE spells booleans and times as JSON does. PostgreSQL does so for a domain with constraints."""
 
     def evaluate(
         self, ctx: EvalContext, root: Any, json_path: str, variables: Variables
@@ -86,7 +88,9 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
             return None
         if self.result.oid in (JSON.oid, JSONB.oid):
             return dump(_plain(item))
-        if type(item) is PathDateTime:
+        if self.keeps_json_text and type(item) in (PathDateTime, bool):
+            text = dump(item) if type(item) is bool else str(item)
+        elif type(item) is PathDateTime:
             type_name, value = item.as_value()
             text = format_text(lookup_type(type_name), value, ctx)
         elif type(item) is bool:

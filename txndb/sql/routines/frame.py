@@ -256,7 +256,10 @@ class Activation:
             return made, at, declared_fields(st.catalog, now)[at]
 
         made, at, declared = self.call_stack.cached((rows, type(row), place.field), find)
-        self.values[place.slot] = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
+        changed = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
+        if self.declared[place.slot].domain_id:
+            changed = self.call_stack.convert(changed, rows, self.declared[place.slot])
+        self.values[place.slot] = changed
 
     def assign_row(self, places: Sequence[pl.Place], row: Sequence[Datum] | None, made: type[Record]) -> None:
         """Assign a result row to the targets of INTO, or NULLs if `row` is None.
@@ -298,6 +301,11 @@ class Activation:
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH, "function return row and query-specified return row do not match"
             )
+
+    def null_result_row(self) -> Datum:
+        """Return what RETURN NEXT makes of NULL, which for a composite result is a row of NULLs."""
+        fields = fields_of(self.call_stack.catalog(), self.program.result.type)
+        return class_of(fields)([None] * len(fields)) if fields else None
 
     def result(self, value: Datum, type_: SqlType) -> Datum:
         """Convert a value to the function's result type."""

@@ -216,9 +216,11 @@ class Interpreter:
         self._returned.append((value,))
 
     def _return_next(self, step: pl.ReturnNext) -> None:
-        self._add_result_row(
-            self._result(step.value) if step.value else self._outputs() if self.frame.program.outputs else ""
-        )
+        if step.value:
+            value = self._result(step.value)
+            self._add_result_row(self.frame.null_result_row() if value is None else value)
+        else:
+            self._add_result_row(self._outputs() if self.frame.program.outputs else "")
 
     def _return_query(self, step: pl.ReturnQuery) -> None:
         frame = self.frame

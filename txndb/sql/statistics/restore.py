@@ -89,6 +89,7 @@ class _Call:
         schema_name, name = self.required("schemaname"), self.required("relname")
         if (schema := catalog.schema(schema_name, info.database_id)) is None:
             raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{schema_name}" does not exist')
+        info.schemas_to_search(catalog, schema_name)  # This checks USAGE.
         index = catalog.index(info.database_id, name, schema.id)
         table = index[0] if index else catalog.relation(info.database_id, name, schema.id)
         if table is None:

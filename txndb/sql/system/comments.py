@@ -44,8 +44,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
         *catalog.extensions(database_id),
     ]
     for found in {one.id: one for one in objects}.values():
-        # `public` gets PostgreSQL's default comment, or restoring a dump into PostgreSQL would remove it.
-        yield locate(found), found.comment or "standard public schema" * (found.id == PUBLIC_SCHEMA_ID)
+        is_public = found.id == PUBLIC_SCHEMA_ID
+        yield locate(found), _of_public(catalog, database_id, found.comment) if is_public else found.comment
         if isinstance(found, PublicationDesc):
             continue  # Its members have no comments.
         for column in getattr(found, "columns", ()):
@@ -59,6 +59,14 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
             for part in getattr(found, kind.field, ()) if kind.field not in ("columns", "checks") else ():
                 is_constraint = isinstance(part, IndexDesc) and part.constraint
                 yield ("pg_constraint" if is_constraint else kind.system_catalog, part.id, 0), part.comment
+
+
+def _of_public(catalog: Catalog, database_id: int, shared_comment: str) -> str:
+    database = catalog.by_id(database_id)
+    if isinstance(database, DatabaseDesc) and database.public_comment is not None:
+        return database.public_comment
+    # Without PostgreSQL's default comment, restoring a dump into PostgreSQL would remove it.
+    return shared_comment or "standard public schema"
 
 
 def pg_description(view: View) -> Iterator[Row]:

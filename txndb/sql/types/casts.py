@@ -36,7 +36,7 @@ from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.floats import numeric_to_single, to_single, toward_exact
-from txndb.sql.types.representations import parse_name, strip_blanks
+from txndb.sql.types.representations import char_of_byte, encode_char, format_char, parse_name, strip_blanks
 from txndb.sql.types.textio import text_formatter, text_parser
 
 
@@ -163,7 +163,7 @@ def vector_to_array(value: list[int]) -> list[int]:
 
 def char_to_int4(value: str) -> int:
     """Convert a value of the one-byte type "char" to its signed character code, from -128 to 127."""
-    code = value.encode()[0] if value else 0
+    code = encode_char(value)[0]
     return code - 256 if code > 127 else code
 
 
@@ -171,9 +171,7 @@ def int4_to_char(value: int) -> str:
     """Convert a character code to the one-byte type "char"."""
     if not -128 <= value <= 127:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"char" out of range')
-    if value < 0:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, 'a "char" with a negative code is not supported')
-    return chr(value) if value else ""
+    return char_of_byte(value % 256)
 
 
 def _name_of(value: str) -> str:
@@ -236,13 +234,15 @@ _explicit(t.INT4, t.BOOL, bool, "({0} != 0)")
 _assignment(t.BOOL, (*_STRINGS, t.CITEXT), bool_text)
 _explicit(t.CHAR_INTERNAL, t.INT4, char_to_int4)
 _explicit(t.INT4, t.CHAR_INTERNAL, int4_to_char)
-_implicit((t.VARCHAR, t.NAME, t.CHAR_INTERNAL, t.PG_NODE_TREE, t.CITEXT), t.TEXT)
+_implicit((t.VARCHAR, t.NAME, t.PG_NODE_TREE, t.CITEXT), t.TEXT)
+_implicit(t.CHAR_INTERNAL, t.TEXT, format_char)
 _implicit((t.TEXT, t.CITEXT), t.VARCHAR)
 _implicit((t.TEXT, t.VARCHAR), t.BPCHAR)
 _implicit(t.BPCHAR, (t.TEXT, t.VARCHAR), strip_blanks, "{0}.rstrip(' ')")
 _implicit(t.BPCHAR, t.NAME, lambda value: _name_of(strip_blanks(value)))
 _implicit((t.TEXT, t.VARCHAR), t.NAME, _name_of)
-_assignment((t.NAME, t.CHAR_INTERNAL), (t.BPCHAR, t.VARCHAR))
+_assignment(t.NAME, (t.BPCHAR, t.VARCHAR))
+_assignment(t.CHAR_INTERNAL, (t.BPCHAR, t.VARCHAR), format_char)
 _assignment(_STRINGS, t.CHAR_INTERNAL, lambda value: value[:1], "{0}[:1]")
 _assignment((t.NAME, t.TEXT, t.VARCHAR), t.CITEXT)
 _assignment(t.BPCHAR, t.CITEXT, strip_blanks)

@@ -3,29 +3,30 @@
 A pattern is translated character by character, so the module's own syntax is never exposed. Patterns that PostgreSQL
 rejects are rejected with the same message. Compiled patterns are cached by text.
 
-A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier. Its time is
-limited (`match_time`), because some patterns backtrack exponentially.
-Simple patterns on short texts run without a timeout (see `Compiled.quick_characters`).
+A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier (`lazy_regexes`).
+Its time is limited (`match_time`), because some patterns backtrack exponentially. Simple patterns on short texts run
+without a timeout (see `Compiled.quick_characters`).
 
-There are two differences from PostgreSQL. If a pattern mixes lazy and greedy quantifiers, each keeps its own
-greediness, and the first does not override the others. A repeated group whose last repetition can match the empty
-string may be reported as empty.
+There are two differences from PostgreSQL. In a pattern with a back reference, each quantifier keeps its own greediness.
+A repeated group whose last repetition can match the empty string may be reported as empty.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import regex
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import pause, text_cache
+from txndb.sql.types.compat import UNCORRECTED
+from txndb.sql.types.lazy_regexes import LazyMatch, LazyPattern
 from txndb.sql.types.match_time import MOMENT_STEPS, all_matches, timed
 
-Match = regex.Match[str]
+Match: TypeAlias = "regex.Match[str] | LazyMatch"
 _CHARACTERS_PER_S: Final = 1_000_000
 PATTERN_CHARACTERS_MAX: Final = 16 * 1024
 """The size limit of a pattern with its counted repetitions expanded, as the `regex` module compiles it."""
@@ -36,6 +37,8 @@ _TRIVIAL_SHARE: Final = 32
 """A search of a text that is this many times shorter than a quick one does not count as work."""
 _FEW_CHARACTERS: Final = 256
 _COMPILE_STEPS_PER_CHARACTER: Final = 4
+_AUTOMATON_CHARACTERS: Final = 3000
+"""What the transitions that a `LazyPattern` remembers count as in the cache of patterns."""
 
 _CLASS_NAMES: Final = "alpha digit alnum upper lower space blank punct xdigit cntrl print graph word"
 _CLASSES: Final = frozenset(_CLASS_NAMES.split())
@@ -126,7 +129,11 @@ class _Translator:
         """Whether a quantifier may follow."""
         self.repeats = 0
         self.ways = 1
-        self.repeats_group = self.lazy = False
+        self.repeats_group = self.lazy = self.has_back_reference = False
+        self.lazy_count = 0
+        self.required_characters = 0
+        """How many characters have no quantifier, or have `+`."""
+        self.has_lookaround = False
 
     def run(self) -> str:
         while self.at < len(self.text):
@@ -142,10 +149,17 @@ class _Translator:
             raise _invalid("parentheses () not balanced")
         return "".join(self.out)
 
+    @property
+    def is_plainly_lazy(self) -> bool:
+        """Whether the first match that backtracking finds is the shortest, and is not empty, as for `<.*?>`."""
+        has_choices = self.ways > 1 or self.repeats_group or self.has_lookaround
+        return self.lazy_count == self.repeats and self.required_characters > 0 and not has_choices
+
     def _atom(self, text: str, width: int, operand: bool = True) -> None:
         self.out.append(text)
         self.at += width
         self.operand = operand
+        self.required_characters += operand and text != ")"
         self._grow(1)
 
     def _grow(self, size: int) -> None:
@@ -188,6 +202,7 @@ class _Translator:
             if not start:
                 raise _no_operand()
             repeatable = _GROUPS[start]
+            self.has_lookaround |= not repeatable
         else:
             self.groups += 1
             number = self.groups
@@ -213,9 +228,11 @@ class _Translator:
         if not self.operand:
             raise _no_operand()
         self.repeats += 1
+        self.required_characters -= text != "+"
         self.repeats_group = self.repeats_group or self.out[-1] == ")"
         self._atom(text, 0 if text[0] == "{" else 1, operand=False)
         if self.text.startswith("?", self.at):
+            self.lazy_count += text[0] != "{" or "," in text
             self.lazy = True
             self._atom("?", 1, operand=False)
 
@@ -249,6 +266,7 @@ class _Translator:
             constrained = any(not repeatable for repeatable, _ in self.open)
             if constrained or _small(found[0]) not in self.closed:
                 raise _invalid("invalid backreference number")
+            self.has_back_reference = True
             self._atom(f"(?:\\{found[0]})", 1 + len(found[0]))
         else:
             self._atom(regex.escape(self._character(), literal_spaces=True), 0)
@@ -276,7 +294,7 @@ class _Translator:
             return self._code(_OCTAL.match(self.text, self.at), 8)
         raise _invalid("invalid escape \\ sequence")
 
-    def _code(self, found: Match | None, base: int) -> str:
+    def _code(self, found: regex.Match[str] | None, base: int) -> str:
         digits = "" if found is None else found[0].lstrip("0") or "0"
         if found is None or len(digits) > 8 or int(digits, base) > 0x10FFFF:
             raise _invalid("invalid escape \\ sequence")
@@ -382,7 +400,9 @@ class Compiled(NamedTuple):
     pattern: regex.Pattern[str]
     quick_characters: int
     size: int
-    """Its length with counted repetitions expanded."""
+    """Its length with counted repetitions expanded, plus the weight of `lazy`."""
+    lazy: LazyPattern | None
+    """If this is set, `pattern` only finds where a match starts."""
 
 
 @text_cache(1024, lambda compiled: compiled.size)
@@ -402,12 +422,17 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     module_flags |= regex.IGNORECASE if options.ignore_case else 0
     module_flags |= regex.MULTILINE if options.lines else 0
     module_flags |= regex.POSIX if longest and choice and not translator.lazy else 0
+    size = translator.sizes[0]
+    lazy = None
     try:
         pattern = regex.compile(body, module_flags, cache_pattern=False)
+        if longest and translator.lazy and not (translator.is_plainly_lazy or translator.has_back_reference):
+            lazy = LazyPattern(translator.out, module_flags)
+            size += _AUTOMATON_CHARACTERS + 4 * lazy.state_count
     except (regex.error, RecursionError, OverflowError):
         raise _too_complex() from None
     steps = 0.0 if translator.repeats_group else _QUICK_STEPS / min(translator.ways, _QUICK_STEPS)
-    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))), translator.sizes[0])
+    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))), size, lazy)
 
 
 def _without_prefix(text: str, flags: str) -> tuple[str, str]:
@@ -428,55 +453,70 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
     A caller that only asks whether there is a match can pass `longest=False`, to skip the search for the longest one.
     """
-    compiled, quick_characters, _ = _compiled(pattern, flags, longest)
+    return _search(_compiled(pattern, flags, longest), value, 0)
+
+
+def _search(compiled: Compiled, value: str, start: int) -> Match | None:
+    pattern, quick_characters, _, lazy = compiled
     if len(value) <= quick_characters:
         if _TRIVIAL_SHARE * len(value) > quick_characters:
             pause(MOMENT_STEPS // 4)
-        return compiled.search(value)
-    return timed(partial(compiled.search, value))
+        match = pattern.search(value, start)
+    else:
+        match = timed(partial(pattern.search, value, start))
+    if lazy is None or match is None or UNCORRECTED.get():
+        return match
+    return lazy.match_at(value, match.start())
 
 
 def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Iterator[Match]:
     """Yield all matches from `start` on. The timeout grows with the text's length."""
     if start > len(value):
         return
-    compiled, quick_characters, _ = _compiled(pattern, flags, True)
-    if len(value) <= min(quick_characters, _FEW_CHARACTERS):
+    compiled = _compiled(pattern, flags, True)
+    if compiled.lazy is not None and not UNCORRECTED.get():
+        while start <= len(value) and (match := _search(compiled, value, start)) is not None:
+            yield match
+            start = max(match.end(), match.start() + 1)
+    elif len(value) <= min(compiled.quick_characters, _FEW_CHARACTERS):
         pause(len(value) // 8)
-        yield from compiled.finditer(value, start)
+        yield from compiled.pattern.finditer(value, start)
     else:
-        yield from all_matches(compiled, value, start, len(value) / _CHARACTERS_PER_S)
+        yield from all_matches(compiled.pattern, value, start, len(value) / _CHARACTERS_PER_S)
 
 
 def regex_match(value: str, pattern: str) -> bool:
-    return find(value, pattern, "", False) is not None
+    return _search(_compiled(pattern, "", False), value, 0) is not None
 
 
 def regex_no_match(value: str, pattern: str) -> bool:
-    return find(value, pattern, "", False) is None
+    return _search(_compiled(pattern, "", False), value, 0) is None
 
 
 def regex_imatch(value: str, pattern: str) -> bool:
-    return find(value, pattern, "i", False) is not None
+    return _search(_compiled(pattern, "i", False), value, 0) is not None
 
 
 def regex_no_imatch(value: str, pattern: str) -> bool:
-    return find(value, pattern, "i", False) is None
+    return _search(_compiled(pattern, "i", False), value, 0) is None
 
 
 def similar_to_regex(pattern: str, escape: str = "\\") -> str:
     """Translate a SIMILAR TO pattern into an anchored regular expression.
 
     For `substring(... SIMILAR ...)`, the part between two escaped double quotes becomes the only capturing group. The
-    quantifiers before that group are made lazy, so that they match as little as possible.
+    part before that group matches as little as possible, and the group as much as possible.
     """
+    if len(pattern) > 2 * PATTERN_CHARACTERS_MAX:
+        raise _too_complex()
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
         raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)
     out = ["^(?:"]
     at = 0
     in_bracket = False
-    separators = [")(", ")(?:"]
+    is_uncorrected = UNCORRECTED.get()
+    separators = [")(", ")(?:"] if is_uncorrected else ["){1,1}?(", "){1,1}(?:"]
     quantifiers = list[int]()
     while at < len(pattern):
         character = pattern[at]
@@ -498,7 +538,7 @@ def similar_to_regex(pattern: str, escape: str = "\\") -> str:
             out.append("\\\\" if character == "\\" else character)
         else:
             in_bracket = character == "["
-            if character in "%*+":
+            if is_uncorrected and character in "%*+":
                 quantifiers.append(len(out))
             out.append(_SIMILAR.get(character, character))
         at += 1

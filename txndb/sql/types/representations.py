@@ -190,10 +190,24 @@ def parse_name(text: str, ctx: EvalContext) -> str:
     return text.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
 
 
+HIGH_BYTES: Final = 0x10FF00
+"""A "char" above 127 is held as the character with this code plus the byte, so that it sorts after the others."""
+
+
+def char_of_byte(byte: int) -> str:
+    return chr(HIGH_BYTES + byte) if byte > 127 else chr(byte).strip("\0")
+
+
+def encode_char(value: str) -> bytes:
+    return bytes([ord(value) - HIGH_BYTES]) if value > chr(HIGH_BYTES + 127) else value.encode() or b"\0"
+
+
+def format_char(value: str) -> str:
+    return f"\\{ord(value) - HIGH_BYTES:o}" if value > chr(HIGH_BYTES + 127) else value
+
+
 def parse_char_internal(text: str, ctx: EvalContext) -> str:
-    if re.fullmatch(r"\\[01][0-7]{2}", text):
-        return chr(int(text[1:], 8)).strip("\0")
-    return text[:1]
+    return char_of_byte(int(text[1:], 8)) if re.fullmatch(r"\\[0-3][0-7]{2}", text) else text[:1]
 
 
 def parse_bytea(text: str, ctx: EvalContext) -> bytes:
@@ -447,7 +461,9 @@ def strip_blanks(value: str) -> str:
 
 
 def _decode_char(data: bytes) -> str:
-    return "" if data == b"\0" else parse_char_internal(decode_utf8(data), DEFAULT_CONTEXT)
+    return (
+        char_of_byte(data[0]) if len(data) == 1 else parse_char_internal(decode_utf8(data), DEFAULT_CONTEXT)
+    )
 
 
 def _decode_jsonb(data: bytes) -> str:
@@ -519,9 +535,7 @@ TEXT: Final = _string(parse_text_value)
 BPCHAR: Final = TEXT._replace(order=strip_blanks, key=("str", strip_blanks))
 CITEXT: Final = TEXT._replace(order=lower, key=("str", lower))
 NAME: Final = Representation(ValueKind.STR, 64, parse_name)
-CHAR: Final = Representation(
-    ValueKind.STR, 1, parse_char_internal, None, lambda value: value.encode() or b"\0", _decode_char
-)
+CHAR: Final = Representation(ValueKind.STR, 1, parse_char_internal, format_char, encode_char, _decode_char)
 BITS: Final = _string(_plain(bits.parse), None, bits.encode, bits.decode)
 
 DATE: Final = Representation(

@@ -101,6 +101,8 @@ class Resolver:
         """For each call of a user-defined function: its id, and the type that each argument is cast to, if any."""
         self.members: dict[int, int] = {}
         """The id of the extension whose function or operator an expression uses."""
+        self.corrected: set[int] = set()
+        """The expressions that have their corrected meaning (`scalar.compat`)."""
         self.joins: dict[int, list[Node]] = {}
         """The conditions that USING or NATURAL stands for."""
         self.ranges: dict[int, list[Value]] = {}
@@ -199,6 +201,8 @@ class Resolver:
             return node("call", node("function", self.calls[syntax.pos][0]), list_node([row]))
         found = self.values.get(syntax.pos) or self.relations.get(syntax.pos) or self.types.get(syntax.pos)
         stored = found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
+        if syntax.pos in self.corrected:
+            stored = node("corrected", stored)
         return node("member", self.members[syntax.pos], stored) if syntax.pos in self.members else stored
 
     def _mirrored(self, syntax: ast.Node, **given: Value) -> Node:
@@ -259,6 +263,8 @@ class Resolver:
                 function_id, casts = self.calls[syntax.pos]
                 args = [self._argument(*pair) for pair in zip(syntax.args, casts, strict=True)]
                 return self._mirrored(syntax, name=node("function", function_id), args=list_node(args))
+            case ast.FunctionCall(name=(name,), args=(row,)) if syntax.pos in self.row_types:
+                return self.field(self._store(row), self.row_types[syntax.pos], name)
             case ast.FunctionCall():
                 return self._mirrored(syntax, name=syntax.name[-1])
         return None

@@ -14,6 +14,8 @@ from decimal import Decimal
 from itertools import count
 from typing import Any
 
+from msgspec.structs import replace
+
 from txndb.errors import InternalError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.constants import loaded_value
@@ -151,7 +153,12 @@ class Restorer:
                 fields["alias"] = alias.name if alias and alias.name != fields["table"].name else None
                 if tree.kind == "insert":
                     fields["column_positions"] = (0,) * len(fields["columns"])
+        if issubclass(syntax, ast.Correctable):
+            fields["is_uncorrected"] = True
         return syntax(**fields)
+
+    def _corrected(self, expression: Value) -> Any:
+        return replace(self._load(expression), is_uncorrected=False)
 
     def _is_modified(self, cast: Any) -> bool:
         """Whether a cast only applies a type modifier or a domain to a constant that already has the base type."""

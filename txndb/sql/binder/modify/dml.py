@@ -29,6 +29,7 @@ from txndb.sql.binder.query.system_columns import with_upsert_xmax
 from txndb.sql.binder.query.virtual_columns import expand_virtual_columns, has_virtual_columns
 from txndb.sql.binder.scalar.coerce import coerce, type_display
 from txndb.sql.binder.scalar.collations import without_collate_clause
+from txndb.sql.binder.scalar.compat import as_written_now
 from txndb.sql.binder.scalar.domains import constrained
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows, start_of, target_places
 from txndb.sql.binder.scalar.fields import all_fields
@@ -168,6 +169,7 @@ class DmlBinder:
         scan = make_scan(self.st, table, alias)
         scope = self.target.scope(scan.columns, alias)
         conflict = None
+        was_updated = None
         if node.on_conflict is not None:
             conflict = self._conflict(table, node.on_conflict, scope)
             if conflict.update:
@@ -177,7 +179,7 @@ class DmlBinder:
                 conflict = replace(conflict, was_updated_id=was_updated.id)
                 scope.columns = with_upsert_xmax(scope.columns, was_updated)
         use_parents(self.st.catalog, table)
-        returning = bind_returning(self.queries, self.target, node, scope)
+        returning = bind_returning(self.queries, self.target, node, scope, was_updated)
         return BoundDml(
             kind=StatementKind.INSERT,
             table=table,
@@ -401,16 +403,16 @@ class DmlBinder:
             column.source = None
             column.origin = bare.origin
         exprs = self.queries.exprs(named, "index expressions")
-        wanted = [exprs.bind_known(element.expr) for element in node.elements]
-        given = _conjuncts(exprs.bind_condition(node.target_where, "WHERE")) if node.target_where else []
+        wanted = [exprs.bind_known(as_written_now(element.expr)) for element in node.elements]
+        where = node.target_where
+        given = _conjuncts(exprs.bind_condition(as_written_now(where), "WHERE")) if where else []
         stored = over_columns(self.st, self.target.table, scan.columns)
 
         def value(position: int) -> Expr:
             column = table.column_at(position)
-            held = column.generated if column.hidden else None
-            return stored.bind_known(
-                restore(self.st.catalog, held, table) if held else ast.ColumnRef((column.name,))
-            )
+            if column.hidden and column.generated:
+                return stored.bind_known(as_written_now(restore(self.st.catalog, column.generated, table)))
+            return stored.bind_known(ast.ColumnRef((column.name,)))
 
         found = tuple(
             index.id

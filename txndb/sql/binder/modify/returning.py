@@ -18,6 +18,7 @@ from txndb.releases.versions import Since
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.from_clause import make_scan
 from txndb.sql.binder.query.queries import QueryBinder
+from txndb.sql.binder.query.system_columns import with_upsert_xmax
 from txndb.sql.binder.scalar.expressions import MERGE_ACTION
 from txndb.sql.binder.scalar.inline_subqueries import all_inlined
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
@@ -37,8 +38,13 @@ class Returning(NamedTuple):
     """See `physical.InsertPlan`."""
 
 
-def bind_returning(queries: QueryBinder, target: DmlTarget, node: Dml, tables: Scope) -> Returning:
-    """Bind a statement's RETURNING clause, in which the columns of `tables` are visible."""
+def bind_returning(
+    queries: QueryBinder, target: DmlTarget, node: Dml, tables: Scope, was_updated: Col | None = None
+) -> Returning:
+    """Bind a statement's RETURNING clause, in which the columns of `tables` are visible.
+
+    `was_updated` tells for each row of an upsert whether it met a conflict.
+    """
     if not node.returning:
         return Returning()
     st = queries.st
@@ -52,7 +58,7 @@ def bind_returning(queries: QueryBinder, target: DmlTarget, node: Dml, tables: S
         scope.merge(tables)
         for row, alias in aliases.items():
             start = 1 if row == "old" else 2 + target.table.next_position
-            scope.merge(_row_version(st, target, alias, start, layout))
+            scope.merge(_row_version(st, target, alias, start, layout, was_updated))
         if isinstance(node, ast.Merge):
             action = st.new_col(TEXT, "merge_action")
             layout[action.id] = 0
@@ -98,7 +104,14 @@ def _row_aliases(st: BindContext, node: Dml, tables: Scope) -> dict[str, str]:
     return aliases
 
 
-def _row_version(st: BindContext, target: DmlTarget, alias: str, start: int, layout: dict[int, int]) -> Scope:
+def _row_version(
+    st: BindContext,
+    target: DmlTarget,
+    alias: str,
+    start: int,
+    layout: dict[int, int],
+    was_updated: Col | None,
+) -> Scope:
     """Return the scope of the old or the new row, and add its columns to `layout`, beginning at the slot `start`."""
     table = target.table
     mark = st.new_col(BOOL, "exists")
@@ -108,6 +121,8 @@ def _row_version(st: BindContext, target: DmlTarget, alias: str, start: int, lay
         (col.id, start + 1 + column.position) for column, col in zip(table.columns, cols, strict=True)
     )
     scope = target.scope(cols, alias, is_version=True)
+    if was_updated is not None:
+        scope.columns = with_upsert_xmax(scope.columns, was_updated)
     scope.marks[alias] = mark
     for column in scope.columns:
         column.unqualified = column.starred = False

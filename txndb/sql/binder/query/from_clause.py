@@ -21,6 +21,7 @@ from txndb.sql.binder.query.inheritance import (
     levels_of,
 )
 from txndb.sql.binder.query.joins import bind_join, joined, may_be_lateral
+from txndb.sql.binder.query.json_table import is_json_table
 from txndb.sql.binder.query.policies import readable
 from txndb.sql.binder.query.recursion import bind_recursive, names_itself, reference
 from txndb.sql.binder.query.sampling import sampled
@@ -66,6 +67,7 @@ from txndb.sql.plan.logical import (
 )
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
+from txndb.sql.types.representations import ValueKind
 
 
 def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
@@ -495,7 +497,8 @@ def _function(binder: BindsQueries, item: ast.FunctionRef, scope: Scope, lateral
     _name_columns(scope, alias, names, plan.columns, item.alias)
     if resolver := binder.st.resolving(item):
         resolver.function_range(item.pos, scope.columns, results)
-    if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
+    has_rows = item.definitions or is_json_table(item) or results[0].kind == ValueKind.RECORD
+    if len(names) == 1 and not has_rows and not any(c.name == alias for c in scope.columns):
         # The whole-row value of a scalar function is the scalar itself.
         scope.columns.append(
             ScopeColumn(alias, "", plan.columns[0], starred=False, origin=scope.columns[0].origin)

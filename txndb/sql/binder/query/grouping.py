@@ -7,7 +7,7 @@ SELECT a, sum(b) + 1 FROM t GROUP BY a
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -15,11 +15,12 @@ from txndb.sql.binder.query.grouping_sets import group_by_sets
 from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scalar.expressions import ExprBinder
 from txndb.sql.binder.scalar.srf import transform_all
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.definitions import PRIMARY_KEY, Reference
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
     Aggregate,
+    Case,
     Col,
     Const,
     Expr,
@@ -33,6 +34,19 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
 
 N = TypeVar("N", bound=Expr)
+_VIRTUAL_KEY: Final = "virtual key"
+
+
+def compute_virtual_keys(st: BindContext, plan: Logical, keys: list[ScopeColumn]) -> Logical:
+    """Compute the virtual columns among the keys over `plan`, so that a subquery need not read their inputs."""
+    for key in keys:
+        value = key.col
+        if isinstance(value, Case) and isinstance(value.otherwise, Col) and key.source:
+            column = key.col = st.new_col(value.type, _VIRTUAL_KEY)
+            if origin := st.table_columns.get(value.otherwise.id):
+                st.table_columns[column.id] = origin
+            plan = Project((*plan.columns, column), plan, (*plan.columns, value))
+    return plan
 
 
 def group(
@@ -197,7 +211,7 @@ def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binde
 def _scans(plan: Logical) -> list[Scan]:
     if isinstance(plan, Scan):
         return [plan]
-    is_marked = isinstance(plan, Project) and PRESENT in (c.name for c in plan.columns)
+    is_marked = isinstance(plan, Project) and any(c.name in (PRESENT, _VIRTUAL_KEY) for c in plan.columns)
     if isinstance(plan, Filter | Barrier | Apply) or is_marked:
         return _scans(plan.inputs()[0])
     if isinstance(plan, Join):

@@ -6,11 +6,18 @@ from functools import partial
 from json.encoder import encode_basestring
 from typing import cast
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
-from txndb.sql.binder.scalar.json_queries import bind_passing, query_function, with_behaviors
+from txndb.sql.binder.scalar.json_queries import (
+    bind_passing,
+    has_constrained_text,
+    query_function,
+    with_behaviors,
+)
 from txndb.sql.binder.scalar.json_syntax import (
     Clauses,
     Target,
@@ -125,6 +132,7 @@ class _Columns:
             self.values.append(cell)
             return None
         function = query_function(_function_name(target, clauses), target, clauses)
+        function = replace(function, keeps_json_text=has_constrained_text(self._binder, target))
         value = with_behaviors(self._binder, function, clauses, target.domain_id, outcome, cell)
         if target.domain_id:  # A row of another nested path has no value for the domain to check.
             value = Case(cell.type, ((IsTest(BOOL, outcome, "NULL", True), value),), Const(cell.type, None))

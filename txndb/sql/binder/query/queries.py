@@ -16,7 +16,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.query.from_clause import bind_from
-from txndb.sql.binder.query.grouping import group
+from txndb.sql.binder.query.grouping import compute_virtual_keys, group
 from txndb.sql.binder.query.grouping_sets import all_keys, grouping_sets, keys_of
 from txndb.sql.binder.query.locking import bind_locking
 from txndb.sql.binder.scalar import functions as fns
@@ -33,6 +33,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import Node
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import (
     Col,
     Const,
@@ -373,6 +374,10 @@ def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | 
     return None if column is None else -1 - column.id
 
 
+def _has_subquery(syntax: object) -> bool:
+    return any(isinstance(node, ast.Query) for node in nodes_in(syntax))
+
+
 class SelectBinder:
     """Binds one SELECT with the ORDER BY of its query."""
 
@@ -409,6 +414,8 @@ class SelectBinder:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")
             plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
+        if select.group_by and _has_subquery((select.targets, select.having, self.query.order_by)):
+            plan = self._bind_keys_for_subqueries(plan)
         targets = self._targets()
         if self.st.resolving(select):
             self._bind_windows()
@@ -460,6 +467,21 @@ class SelectBinder:
         domains = [domain_of(self.st, target.node, target.expr) for target in targets]
         self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
         return plan, names
+
+    def _bind_keys_for_subqueries(self, plan: Logical) -> Logical:
+        """Prepare the GROUP BY keys that a subquery may read, or that contain one, before the select list is bound."""
+        keys = list(all_keys(self.select.group_by))
+        for number, target in enumerate(self.select.targets, 1):
+            names = (ast.Literal("integer", number), ast.ColumnRef((target.alias or "",)))
+            if isinstance(target.expr, ast.ColumnRef) and any(name in keys for name in names):
+                keys.append(target.expr)
+        named = [
+            one for key in keys if isinstance(key, ast.ColumnRef) for one in self.scope.lookup(key.parts)
+        ]
+        plan = compute_virtual_keys(self.st, plan, named)
+        for key in dict.fromkeys(filter(_has_subquery, keys)):
+            self.exprs.bound_keys[key] = key, self._group_key(key, [])
+        return plan
 
     def _bind_windows(self) -> None:
         """Resolve all names in the WINDOW clause, including those of windows that no call uses."""
@@ -595,6 +617,8 @@ class SelectBinder:
         This keeps a subquery that appears in both places from being bound twice. It applies only if there are
         subqueries.
         """
+        if self.exprs.bound_keys and node in self.exprs.bound_keys:
+            return self.exprs.bind(node)
         found = (at for at, target in enumerate(targets) if self.exprs.applies and target.is_written(node))
         return next((self._output_at(node, targets, at) for at in found), None)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from txndb.sql.binder.definitions.restorer import restore
-from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.coerce import coerce, retype
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc, column_type
@@ -43,4 +43,6 @@ def expand_virtual_columns(
         if column.is_computed_on_read and column.generated is not None:
             value = binder.bind(restore(st.catalog, column.generated, table))
             value = coerce(st, value, column_type(column), Coercion.ASSIGNMENT)
+            if value.type.collation != one.col.type.collation:
+                value = retype(value, one.col.type)
             one.col = Case(one.col.type, ((exists, value),), one.col)

@@ -10,6 +10,7 @@ A subquery becomes a column of an `Apply`, which the caller places with `ExprBin
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Any, Protocol
@@ -34,6 +35,7 @@ from txndb.sql.binder.scalar.coerce import (
     unify,
 )
 from txndb.sql.binder.scalar.collations import bind_collate, collated, sorted_value, with_derived_collation
+from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.domains import constrained, find_domain, meets
 from txndb.sql.binder.scalar.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.binder.scalar.functions import by_position
@@ -50,7 +52,9 @@ from txndb.sql.binder.scalar.void_params import without_void_params
 from txndb.sql.binder.scalar.windows import Windows, bind_call
 from txndb.sql.binder.scope import BindContext, Scope, Subquery
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions.arrays import accumulated
+from txndb.sql.functions.comparison import PATTERN_SYMBOLS
 from txndb.sql.functions.hstore import POPULATING
 from txndb.sql.functions.registry import ORDERED_SETS, SPECIAL_FORMS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
@@ -85,6 +89,7 @@ from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import (
     BOOL,
     CIDR,
+    CITEXT,
     INET,
     INT4,
     ROW_TYPES,
@@ -144,6 +149,8 @@ class ExprBinder:
 
         Each is keyed by the column through which the subquery receives the aggregate's result.
         """
+        self.bound_keys: dict[ast.Expr, tuple[ast.Expr, Expr]] = {}
+        """The GROUP BY keys that contain subqueries, with their syntax and value. Two bindings would not be equal."""
         self.direct: list[Expr] = []
         """The direct arguments of WITHIN GROUP calls, such as the 0.5 of `percentile_cont(0.5)`.
 
@@ -168,6 +175,11 @@ class ExprBinder:
         """Bind one expression; a literal of unknown type stays unknown."""
         yield_point()
         st = self.st
+        if self.bound_keys and node in self.bound_keys and not self._inside_aggregate:
+            key, value = self.bound_keys[node]
+            if key.pos != node.pos and (resolver := st.resolving(node)):
+                resolver.duplicates[node.pos] = key
+            return value
         outer = st.used_extension
         st.used_extension = ""
         handler = _HANDLERS.get(type(node))
@@ -332,7 +344,20 @@ class ExprBinder:
         if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.ScalarSubquery):
             pairs = RowQuery(self, self.values_of(node.left), node.right.query, node.pos).single()
             return self._compared(node.op, pairs, node.pos)
-        return self.operator(node.op, self.bind(node.left), self.bind(node.right), node.pos)
+        left = self._operand(node, self.bind(node.left))
+        right = self._operand(node, self.bind(node.right))
+        return as_defined(self.st, node, self.operator(node.op, left, right, node.pos))
+
+    def _operand(self, node: ast.Binary | ast.QuantifiedArray, value: Expr) -> Expr:
+        """Return an operand, as text if it is citext under a pattern operator of an older definition."""
+        element = value.type.element
+        if (
+            node.op in PATTERN_SYMBOLS
+            and CITEXT.oid in (value.type.oid, element)
+            and not self.st.corrects(node)
+        ):
+            return coerce(self.st, value, array_of(TEXT) if element else TEXT, Coercion.IMPLICIT)
+        return value
 
     def _overlaps(self, node: ast.Binary) -> Expr:
         args: list[Expr] = []
@@ -605,8 +630,8 @@ class ExprBinder:
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
     def _quantified_array(self, node: ast.QuantifiedArray) -> Expr:
-        left = self.bind(node.left)
-        array = self.bind(node.array)
+        left = self._operand(node, self.bind(node.left))
+        array = self._operand(node, self.bind(node.array))
         every = node.quantifier == "ALL"
         if node.op == ("<>" if every else "=") and (test := fns.array_as_in_list(self.st, left, array)):
             return Not(BOOL, test) if every else test
@@ -684,11 +709,13 @@ class ExprBinder:
             items = node.arg.items
             if not any(isinstance(item, ast.ArrayExpr) for item in items):
                 # Cast each item directly to the element type: ARRAY['1.5', 1]::numeric[] must not resolve to integer.
-                found = [
-                    coerce(self.st, self.bind(i), element, Coercion.EXPLICIT, position=node.pos)
-                    for i in items
-                ]
-                return MakeArray(target, tuple(found))
+                values = [self.bind(item) for item in items]
+                if any(value.type.category == "A" for value in values) and self.st.corrects(node):
+                    element = target
+                cast_items = (
+                    coerce(self.st, one, element, Coercion.EXPLICIT, position=node.pos) for one in values
+                )
+                return MakeArray(target, tuple(cast_items))
             return MakeArray(
                 target, tuple(self._cast_value(msgspec.structs.replace(node, arg=i)) for i in items)
             )
@@ -782,7 +809,23 @@ class ExprBinder:
         if node.variadic and args[-1].type.oid != UNKNOWN.oid and element_of(args[-1].type) is None:
             message = "VARIADIC argument must be an array"
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, position=start_of(node.args[-1]))
-        return self.function(name, args, node.pos, schema=node.name[:-1], variadic=node.variadic)
+        if len(args) == len(node.name) == 1 and (field := self._field_by_call(node, args[0])) is not None:
+            return field
+        call = self.function(name, args, node.pos, schema=node.name[:-1], variadic=node.variadic)
+        return as_defined(self.st, node, call)
+
+    def _field_by_call(self, node: ast.FunctionCall, row: Expr) -> Expr | None:
+        """Bind `name(row)` as `(row).name`, if the row has that field and no function of the name takes the row."""
+        (name,) = node.name
+        if row.type.kind != ValueKind.RECORD or name not in dict(fields_of(self.st.catalog, row.type)):
+            return None
+        with suppress(SqlError):
+            is_cast = self.function(name, [row]).type.name == name
+            if not is_cast or node.is_uncorrected:
+                return None
+        if resolver := self.st.resolving(node):
+            resolver.row_types[node.pos] = row.type
+        return named_field(self.st, row, name, node.pos)
 
     def _special_form(self, node: ast.FunctionCall) -> Expr:
         """Bind a function of SQL/JSON, or MERGE_ACTION."""

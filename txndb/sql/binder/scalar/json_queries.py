@@ -10,9 +10,12 @@ from functools import partial
 from operator import eq, itemgetter
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.coerce import coerce
+from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.json_syntax import (
     Clauses,
     Target,
@@ -81,6 +84,12 @@ def query_function(name: str, target: Target, clauses: Clauses) -> QueryFunction
         raises_on_empty=word_of(clauses, "ON EMPTY") == "ERROR",
         raises_on_error=word_of(clauses, "ON ERROR") == "ERROR",
     )
+
+
+def has_constrained_text(binder: BindsExprs, target: Target) -> bool:
+    """Return whether the result is a string of a domain with constraints."""
+    value = Operand(target.type)
+    return target.type.category == "S" and binder.in_domain(value, target.domain_id) is not value
 
 
 def bind_passing(binder: BindsExprs, clauses: Clauses) -> tuple[Passing, list[Expr]]:
@@ -163,6 +172,8 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
         )
     target = returning(binder.st, clauses, _RESULTS[name])
     function = query_function(name, target, clauses)
+    if name == "json_value" and has_constrained_text(binder, target) and binder.st.corrects(call):
+        function = replace(function, keeps_json_text=True)
     document = bind_document(binder, document_node, JSONB)
     path = _bind_path(binder, path_node)
     passing, values = bind_passing(binder, clauses)
@@ -176,6 +187,7 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
     )
     # Calls are equal if their names and arguments are, so one argument spells out the clauses.
     words = [f"{one.word} {one.kind}" for one in clauses.values() if one.word]
+    words += ["AS JSON TEXT"] * function.keeps_json_text
     description = Const(TEXT, " ".join((*passing.names, f"RETURNING {target.type}", *words)))
     args = (description, document, path, *values)
     evaluated = Call(
@@ -184,5 +196,7 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
     outcome = Call(INT4, "outcome", (Operand(RECORD),), itemgetter(0), "{0}[0]")
     value = Call(target.type, "value", (Operand(RECORD),), itemgetter(1), "{0}[1]")
     return Let(
-        target.type, evaluated, with_behaviors(binder, function, clauses, target.domain_id, outcome, value)
+        target.type,
+        as_defined(binder.st, call, evaluated),
+        with_behaviors(binder, function, clauses, target.domain_id, outcome, value),
     )

@@ -263,12 +263,18 @@ class AlterRecursion:
         known = inheritable_checks(table).get(node.name or "")
         if isinstance(node, ast.Check) and known is not None and not known.local and table.bound is None:
             given = CheckDesc(
-                known.name, define_check(self._c.statement(), table, node.expr), no_inherit=node.no_inherit
+                known.name,
+                define_check(self._c.statement(), table, node.expr),
+                no_inherit=node.no_inherit,
+                enforced=node.enforced,
             )
             must_merge(self._c, table, given, table, known)
-            must_merge(self._c, table, known, table, replace(known, valid=node.valid and node.enforced))
+            if known.enforced:
+                must_merge(self._c, table, known, table, replace(known, valid=node.valid))
             note_merged(self._c, known)
             self._c.apply([table.with_constraint(known.name, local=True)])
+            if node.enforced and not known.enforced:
+                await self._enforce_check(self._c.current(table), known.name, validates=node.valid)
             return
         if table.strategy and isinstance(node, ast.ForeignKey) and self._only:
             raise sql_error(
@@ -285,6 +291,13 @@ class AlterRecursion:
                 )
         await self._do(table, action)
         await self._add_checks_to_children(table)
+
+    async def _enforce_check(self, table: TableDesc, name: str, *, validates: bool) -> None:
+        self._c.apply([table.with_constraint(name, enforced=True)])
+        if validates:
+            await self._do(self._c.current(table), ast.ValidateConstraint(name))
+        for child in self._children(table):
+            await self._enforce_check(child, name, validates=validates)
 
     async def _add_checks_to_children(self, before: TableDesc) -> None:
         for name, check in inheritable_checks(self._c.current(before)).items():

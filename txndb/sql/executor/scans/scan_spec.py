@@ -59,7 +59,7 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.types.casts import find_cast
-from txndb.sql.types.core import BOOL, POINT, TEXT, type_by_oid, type_extension
+from txndb.sql.types.core import BOOL, POINT, TEXT, is_user_range, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.txn.reads.refilter import AT_GATEWAY
@@ -288,6 +288,8 @@ class _Writer:
             require_yield_points()
         args = list(map(self.write, expr.args))
         arg_types = [a.type for a in expr.args]
+        if any(is_user_range(type_.oid) for type_ in (expr.type, *arg_types)):
+            raise NotExpressible  # Resolving the call needs the catalog, which a leaseholder does not have.
         if expr.cast:
             if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
                 raise NotExpressible

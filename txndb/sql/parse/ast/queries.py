@@ -17,16 +17,20 @@ class Node(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     def __eq__(self, other: object) -> bool:
         if type(self) is not type(other):
             return NotImplemented
-        return all(getattr(self, f) == getattr(other, f) for f in self.__struct_fields__ if f not in _SPAN)
+        return all(
+            getattr(self, f) == getattr(other, f) for f in self.__struct_fields__ if f not in _NOT_COMPARED
+        )
 
     def __ne__(self, other: object) -> bool:
         return not self == other
 
     def __hash__(self) -> int:
-        return hash((type(self), *(getattr(self, f) for f in self.__struct_fields__ if f not in _SPAN)))
+        return hash(
+            (type(self), *(getattr(self, f) for f in self.__struct_fields__ if f not in _NOT_COMPARED))
+        )
 
 
-_SPAN = ("pos", "end")
+_NOT_COMPARED = ("pos", "end", "is_uncorrected")
 BUILT_IN = -1
 
 
@@ -167,7 +171,13 @@ class Unary(Expr, frozen=True, eq=False):
     arg: Expr
 
 
-class Qualifiable(Expr, frozen=True, eq=False, kw_only=True):
+class Correctable(Expr, frozen=True, eq=False, kw_only=True):
+    """An expression whose meaning may depend on when its definition was stored (`binder.scalar.compat`)."""
+
+    is_uncorrected: bool = False
+
+
+class Qualifiable(Correctable, frozen=True, eq=False, kw_only=True):
     """An expression with an infix operator. `schema` is set by OPERATOR(schema.op), unless the schema is pg_catalog."""
 
     schema: str = ""
@@ -328,7 +338,7 @@ class Case(Expr, frozen=True, eq=False):
     otherwise: Expr | None = None
 
 
-class Cast(Expr, frozen=True, eq=False):
+class Cast(Correctable, frozen=True, eq=False):
     """`CAST(a AS t)`, `a::t`, `t 'literal'`."""
 
     arg: Expr
@@ -385,7 +395,7 @@ class NamedWindow(Node, frozen=True, eq=False):
     spec: WindowSpec
 
 
-class FunctionCall(Expr, frozen=True, eq=False):
+class FunctionCall(Correctable, frozen=True, eq=False):
     """A call of a function or an aggregate. `star` is set for `count(*)`.
 
     COALESCE, NULLIF, GREATEST and LEAST are also represented as calls.

@@ -18,7 +18,8 @@ from typing import Any, Final, NamedTuple
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import PART_BYTES, Progress, paced, pause
+from txndb.sql.large_values import FEW_PARTS, PART_BYTES, Progress, paced, pause
+from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
 from txndb.sql.types.json.pathcasts import CONVERSIONS, convert
@@ -96,6 +97,19 @@ class _Run:
             except _Unknown:
                 yield None
 
+    def witnesses(self, node: Node, current: Any, size: int = 0) -> Iterator[Any]:
+        """Yield items that show whether an expression has any. In lax mode, a sign skips those that are no numbers."""
+        if not self.lax:
+            yield from self.values(node, current, size)
+            return
+        while node[0] == "parens":
+            node = node[1]
+        if node[0] == "sign" and not UNCORRECTED.get():
+            operands = _collected(self._unwrapped(node[2], current, size))
+            yield from islice((value for value in paced(operands) if _kind(value) == "number"), 1)
+        else:
+            yield from islice(self.values(node, current, size), 1)
+
     def _variable(self, name: str) -> Any:
         if name not in self.variables:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'could not find jsonpath variable "{name}"')
@@ -166,7 +180,7 @@ class _Run:
             yield from value[max(first, 0) : max(last + 1, 0)]
 
     def _index(self, node: Node, current: Any, size: int) -> int:
-        found = list(self.values(node, current, size))
+        found = _collected(self.values(node, current, size))
         if len(found) != 1 or _kind(found[0]) != "number":
             raise sql_error(
                 SqlState.INVALID_SQL_JSON_SUBSCRIPT, "jsonpath array subscript is not a single numeric value"
@@ -244,7 +258,7 @@ class _Run:
             return
         sides = []
         for side, word in ((node[2], "left"), (node[3], "right")):
-            found = list(self._unwrapped(side, current, size))
+            found = _collected(self._unwrapped(side, current, size))
             if len(found) != 1 or _kind(found[0]) != "number":
                 message = f"{word} operand of jsonpath operator {node[1]} is not a single numeric value"
                 raise sql_error(SqlState.SINGLETON_SQL_JSON_ITEM_REQUIRED, message)
@@ -290,7 +304,7 @@ class _Run:
                     return True
                 return False
             case ("exists", inner):
-                return bool(_found(islice(self.values(inner, current, size), 1 if self.lax else None)))
+                return bool(_found(self.witnesses(inner, current, size)))
             case ("compare", sign, left, right):
                 ones, others = (_found(self._unwrapped(side, current, size)) for side in (left, right))
                 return self._any(_compare(sign, a, b, self.ctx) for a in ones for b in others)
@@ -342,9 +356,19 @@ def is_data_error(error: SqlError) -> bool:
     return error.code[:2] == "22"
 
 
+def _collected(values: Iterator[Any]) -> list[Any]:
+    items = list(islice(values, FEW_PARTS))
+    if len(items) == FEW_PARTS:
+        progress = Progress()
+        for item in values:
+            progress.add(PART_BYTES)
+            items.append(item)
+    return items
+
+
 def _found(values: Iterator[Any]) -> list[Any]:
     try:
-        return list(values)
+        return _collected(values)
     except SqlError as error:
         if is_data_error(error):
             raise _Unknown from None
@@ -404,11 +428,9 @@ def _run(
     found = []
     progress = Progress()
     try:
-        for item in run.values(tree, run.root):
+        for item in (run.witnesses if any_ else run.values)(tree, run.root):
             progress.add(PART_BYTES)
             found.append(str(item) if type(item) is PathDateTime else item)
-            if any_ and run.lax:
-                break
     except SqlError as error:
         if silent and is_data_error(error):
             return found, True
@@ -422,12 +444,7 @@ def items_of(
     """Evaluate a JSON path over loaded values for SQL/JSON. With `only_any`, lax mode stops at the first item."""
     mode, tree = parse(path)
     run = _Run(mode, root, variables, ctx)
-    items = []
-    progress = Progress()
-    for item in islice(run.values(tree, root), 1 if only_any and run.lax else None):
-        progress.add(PART_BYTES)
-        items.append(item)
-    return items
+    return _collected((run.witnesses if only_any else run.values)(tree, root))
 
 
 def query_array(*args: Datum, ctx: EvalContext | None = None) -> str:

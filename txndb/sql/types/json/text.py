@@ -52,7 +52,14 @@ def _integer(digits: str) -> int | Decimal:
 
 
 _read: Final = decoder(parse_numeric, _integer).raw_decode
-_load: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_decode: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+
+
+def _load(text: str) -> Any:
+    try:
+        return _decode(text)
+    except msgspec.ValidationError:  # msgspec refuses an integer of more than 4,300 digits.
+        return _read(text)[0]
 
 
 def _invalid(text: str) -> NoReturn:

@@ -18,6 +18,8 @@ from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
 
+NO_RANGES: Final = ""
+"""The empty multirange."""
 # The possessive groups are also atomic, because before Python 3.11.5 a failed last repetition may still consume
 # input.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]++|\\.|"(?>[^"\\]++|\\.)*+")*+[\])]'

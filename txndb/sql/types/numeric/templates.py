@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import text_cache
+from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.numeric import decimals
 
 _PIECE: Final = re.compile(
@@ -120,6 +121,8 @@ def number_to_char(value: Decimal | float | int, template: str, digits: int = _F
     shown = parsed.after
     if isinstance(value, float) and number.is_finite():
         shown = min(shown, decimals.scale_of(number))
+        if not shown and number.adjusted() < parsed.before and not UNCORRECTED.get():
+            parsed = parsed._replace(after=0)
     return _positional(number, parsed, shown)
 
 

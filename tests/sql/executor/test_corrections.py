@@ -1,0 +1,67 @@
+"""A definition keeps the results that it had when it was stored, so that stored rows go on agreeing with it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.sql.harness import Database, outcome, rows, run_async
+from txndb.releases.versions import Since
+
+COLUMNS = """t text DEFAULT 'a12', c citext DEFAULT 'a', a int[] DEFAULT '{1}', r real DEFAULT 250000,
+    j jsonb DEFAULT '["a", 1, true]'"""
+RESULTS = {
+    "regexp_replace(t, '^.*?[0-9]+', '#')": ("#", "#2"),
+    "substring(t SIMILAR 'a?#\"%#\"' ESCAPE '#')": ("12", "a12"),
+    "(c ~<~ 'B'::citext)::text": ("false", "true"),
+    "array_dims(ARRAY[a]::text[])": ("[1:1]", "[1:1][1:1]"),
+    "to_char(r, 'FM999999.9')": ("250000.", "250000"),
+    "(j @? '-$[*]' IS NULL)::text": ("true", "false"),
+    "json_value(j, '$[2]' RETURNING word)": ("t", "true"),
+}
+
+
+@pytest.mark.parametrize("expression", RESULTS)
+def test_older_definition_keeps_its_result_and_is_not_taken_for_the_corrected_one(expression: str) -> None:
+    older, corrected = RESULTS[expression]
+    columns = f"{COLUMNS}, g text GENERATED ALWAYS AS ({expression}) STORED"
+    key = "left(t, 0) || 't'" if "json_value" in expression else expression  # No partition key can call it.
+
+    async def run() -> None:
+        database = Database(version=Since.CORRECTED_EXPRESSIONS - 1)
+        session = await database.session()
+        for sql in (
+            "CREATE DOMAIN word AS text CHECK (VALUE <> '')",
+            f"CREATE TABLE indexed ({columns})",
+            f"CREATE UNIQUE INDEX ON indexed (({expression}))",
+            f"CREATE TABLE parted ({columns}) PARTITION BY LIST (({key}))",
+            "INSERT INTO indexed DEFAULT VALUES",
+            "SET enable_seqscan = off",
+        ):
+            await session.execute(sql)
+        await database.upgrade(Since.CORRECTED_EXPRESSIONS)
+        for sql in (
+            f"CREATE TABLE part PARTITION OF parted FOR VALUES IN ('{older}')",
+            f"CREATE TABLE newer ({columns})",
+            f"INSERT INTO indexed DEFAULT VALUES ON CONFLICT (({expression})) DO NOTHING",
+            "INSERT INTO parted DEFAULT VALUES",
+            "INSERT INTO newer DEFAULT VALUES",
+        ):
+            await session.execute(sql)
+        for table, stored in (("indexed", older), ("parted", older), ("newer", corrected)):
+            assert await rows(session, f"SELECT g FROM {table} WHERE {expression} = '{corrected}'") == [
+                (stored,)
+            ]
+
+    run_async(run())
+
+
+def test_older_index_stays_in_use_if_its_results_are_unchanged() -> None:
+    async def run() -> None:
+        session = await Database(version=Since.CORRECTED_EXPRESSIONS - 1).session()
+        for key in ("regexp_replace(t, ' +', '')", "jsonb_path_query_first(t::jsonb, '$.a')"):
+            await outcome(session, f"BEGIN; CREATE TABLE t (t text); CREATE INDEX by_key ON t ({key})")
+            await session.execute("SET enable_seqscan = off")
+            assert "by_key" in str(await rows(session, f"EXPLAIN SELECT * FROM t WHERE {key} = '1'"))
+            await session.execute("ROLLBACK")
+
+    run_async(run())
