@@ -58,6 +58,10 @@ _INTERVAL: Final = re.compile(
 
 def interval_parts(raw: bytes) -> tuple[int, int, int]:
     """Parse an interval into months, days and microseconds."""
+    if raw.endswith(b"infinity"):
+        raise DataError(
+            f'interval "{raw.decode()}" is out of range for Python', sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW
+        )
     found = _INTERVAL.match(raw.decode())
     if found is None:
         raise DataError(

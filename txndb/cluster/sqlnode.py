@@ -41,6 +41,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
+from txndb.sql.ddl.database_versions import default_versions
 from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, collect_garbage
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.jobs.tables import job_tables
@@ -53,12 +54,14 @@ from txndb.sql.session.logins import Login, find_login, login_in
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.session.settings import Settings
 from txndb.sql.snapshots.function import partitions_function
 from txndb.sql.startup import open_session
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
+from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
@@ -167,7 +170,8 @@ class SqlNode:
         async def write(txn: Txn) -> None:
             (version,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
             if version is None:
-                for key, value in bootstrap_rows():
+                postgres = POSTGRES_VERSIONS[Settings(self.services.settings).get(COMPATIBILITY)]
+                for key, value in bootstrap_rows(default_versions(postgres, self._node.version_in_use)):
                     txn.put(key, value)
                 await txn.commit()
 

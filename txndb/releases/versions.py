@@ -208,3 +208,7 @@ class Since:
     """A stored definition marks the expressions that have their corrected meaning (`binder.scalar.compat`)."""
     PUBLIC_COMMENTS: Final = 17
     """Each database has its own comment on the schema `public`."""
+    REVISED_FUNCTIONS: Final = 17
+    """Functions may give PostgreSQL 18's results, databases have `DatabaseVersions`, and intervals may be infinite."""
+    ESTONIAN: Final = 17
+    """Stored objects may use the Estonian text search configuration, dictionary and stemmer."""

@@ -138,6 +138,7 @@ def _new_session(
     context.functions.catalog = catalog.tracking(None)
     _apply_defaults(context.settings, role, database, options)
     info.postgres = context.settings.adopt_postgres_version()
+    context.adopt_semantics()
     assign_tenant(context, context.functions.catalog)
     context.apply_settings()
     # A client that routes must know that it has reached the right cluster.

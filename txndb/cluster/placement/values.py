@@ -13,7 +13,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.types.core import INTERVAL
-from txndb.sql.types.datetime.interval import sort_key
+from txndb.sql.types.datetime.interval import infinite_sign, sort_key
 
 REPLICAS_MAX: Final = 9
 TEXT_MAX: Final = 4096
@@ -40,9 +40,12 @@ class SettingType(NamedTuple):
 def read_duration(text: str) -> int:
     """Parse SQL interval text, such as '5 min', into microseconds. Raise `ValueError` if it is invalid."""
     try:
-        return sort_key(types.parse_text(INTERVAL, text))
+        span = types.parse_text(INTERVAL, text)
     except TxndbError as error:
         raise ValueError(text) from error
+    if infinite_sign(span):
+        raise ValueError(text)
+    return sort_key(span)
 
 
 def _read_size(text: str) -> int:

@@ -152,7 +152,7 @@ class CodecCache:
         parameters = session.parameters
         time_zone = parameters["TimeZone"]
         client_encoding = parameters["client_encoding"]
-        key = (tuple(oids), formats, time_zone, client_encoding, session.env.styles)
+        key = (tuple(oids), formats, time_zone, client_encoding, (session.env.styles, session.env.semantics))
         decoders = self._decoders.get(key)
         if decoders is None:
             wide = expand_formats(formats, len(oids))

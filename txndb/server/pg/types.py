@@ -12,7 +12,7 @@ from typing import Final
 
 from txndb.server.pg.contract import Decoder, Encoder
 from txndb.sql.types.binio import binary_decoder, binary_encoder
-from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext, Styles
+from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext, Semantics, Styles
 from txndb.sql.types.core import TEXT, find_type, reads_names
 from txndb.sql.types.textio import text_decoder, text_encoder
 from txndb.sql.types.zones import session_zone
@@ -31,17 +31,19 @@ class SqlTypeIO:
     __slots__ = ("_contexts",)
 
     def __init__(self) -> None:
-        self._contexts: dict[tuple[str, Styles], EvalContext] = {}
+        self._contexts: dict[tuple[str, Styles, Semantics], EvalContext] = {}
 
     def _context(self, time_zone: str, env: EvalContext) -> EvalContext:
         styles = env.styles
-        context = self._contexts.get((time_zone, styles))
+        context = self._contexts.get((time_zone, styles, env.semantics))
         if context is None:
             if len(self._contexts) >= _CONTEXTS_MAX:
                 self._contexts.clear()
-            context = EvalContext(zone=session_zone(time_zone), clock_us=_wall_clock_us)
+            context = EvalContext(
+                zone=session_zone(time_zone), clock_us=_wall_clock_us, semantics=env.semantics
+            )
             context.styles = styles
-            self._contexts[time_zone, styles] = context
+            self._contexts[time_zone, styles, env.semantics] = context
         return context
 
     def bound(self, type_oid: int) -> bool:
@@ -65,6 +67,5 @@ class SqlTypeIO:
     def decoder(self, type_oid: int, wire_format: int, time_zone: str, env: EvalContext) -> Decoder:
         """The decoder of a parameter."""
         sql_type = find_type(type_oid) or TEXT
-        if wire_format:
-            return binary_decoder(sql_type, env if self.bound(type_oid) else DEFAULT_CONTEXT)
-        return text_decoder(sql_type, env if self.bound(type_oid) else self._context(time_zone, env))
+        context = env if self.bound(type_oid) else self._context(time_zone, env)
+        return binary_decoder(sql_type, context) if wire_format else text_decoder(sql_type, context)

@@ -183,6 +183,10 @@ class BindContext:
     """Those of `row_lists` that have been bound."""
     cluster_version: int = BINARY_VERSION
     """The cluster version, if this context binds the definitions of a DDL statement."""
+    is_restored = False
+    """Whether the syntax that is being bound was restored from a stored definition, and so has no position."""
+    is_as_stored = False
+    """Whether the statement's own syntax must be bound as in a stored definition, which it will become or match."""
 
     def __init__(
         self,
@@ -266,6 +270,11 @@ class BindContext:
         made.resolver = self.resolver
         made.cluster_version = self.cluster_version
         return made
+
+    @property
+    def binds_definition(self) -> bool:
+        """Whether the expression that is being bound must have the same value in every session."""
+        return self.is_restored or self.is_as_stored or self.resolver is not None
 
     def check_storable(self, what: str, since: int) -> None:
         """Raise 0A000 if a definition that is to be stored uses a feature which older nodes could not bind."""

@@ -53,6 +53,7 @@ from txndb.sql.types.core import (
     type_by_oid,
 )
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass
+from txndb.sql.types.postgres_versions import DatabaseVersions
 
 FIRST_USER_ID: Final = 16384
 """Lower ids belong to built-in objects, as in PostgreSQL."""
@@ -935,6 +936,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     """The id of the hidden index that holds the large objects. A restore fills a new one."""
     has_large_object_comments: bool = False
     """Whether a large object has ever had a comment. Until then, queries of comments need not read storage."""
+    versions: DatabaseVersions = DatabaseVersions()
 
     @property
     def large_object_location(self) -> IndexLocation:

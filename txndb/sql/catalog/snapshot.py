@@ -72,6 +72,7 @@ from txndb.sql.catalog.readset import (
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
+from txndb.sql.types.postgres_versions import DatabaseVersions
 
 Relation = TableDesc | SequenceDesc | ViewDesc
 Change = tuple[Descriptor | None, Descriptor | None]
@@ -293,6 +294,15 @@ class Catalog:
         """
         database = self.descriptors.get(database_id)
         return database.collation if isinstance(database, DatabaseDesc) else None
+
+    def database_versions(self, database_id: int) -> DatabaseVersions:
+        """Return the versions as which a database computes stored values.
+
+        A change discards cached plans. It conflicts with no transaction, because the database then has no tables.
+        """
+        self.note_inputs((database_id,))
+        database = self.descriptors.get(database_id)
+        return database.versions if isinstance(database, DatabaseDesc) else DatabaseVersions()
 
     def collations(self, database_id: int) -> list[CollationDesc]:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]

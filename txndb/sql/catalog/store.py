@@ -38,6 +38,7 @@ from txndb.sql.catalog.descriptors import (
     encode_descriptor,
 )
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.types.postgres_versions import DatabaseVersions
 from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
@@ -113,13 +114,14 @@ def decode_counter(data: bytes) -> int:
     return msgspec.msgpack.decode(data, type=int)
 
 
-def bootstrap_rows() -> list[tuple[bytes, bytes]]:
+def bootstrap_rows(versions: DatabaseVersions | None = None) -> list[tuple[bytes, bytes]]:
     """The rows of a new cluster: databases, the schema public, roles, counters."""
+    versions = versions or DatabaseVersions()
     descriptors: list[Descriptor] = [
         RoleDesc(ROOT_ROLE_ID, "root"),
         RoleDesc(POSTGRES_ROLE_ID, "postgres"),
-        DatabaseDesc(DEFAULTDB_ID, "defaultdb"),
-        DatabaseDesc(POSTGRES_DB_ID, "postgres"),
+        DatabaseDesc(DEFAULTDB_ID, "defaultdb", versions=versions),
+        DatabaseDesc(POSTGRES_DB_ID, "postgres", versions=versions),
         SchemaDesc(PUBLIC_SCHEMA_ID, "public"),
     ]
     rows = [(descriptor_key(d.id), encode_descriptor(d)) for d in descriptors]

@@ -15,10 +15,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import SearchConfigurationDesc, SearchDesc, SearchDictionaryDesc
 from txndb.sql.catalog.extensions import extension_schema
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.types.context import DEFAULT_CONTEXT
+from txndb.sql.types.postgres_versions import BY_MAJOR
 from txndb.sql.types.representations import parse_bool
-from txndb.sql.types.search.configurations import NAMES, NOUNS, SearchObjects, built_in_oid
+from txndb.sql.types.search.configurations import ESTONIAN_OIDS, NAMES, NOUNS, SearchObjects, built_in_oid
 from txndb.sql.types.search.dictionaries import UNACCENT, Dictionary
 from txndb.sql.types.text.strings import quote_ident
 
@@ -32,7 +34,8 @@ DESCRIPTORS: Final[dict[str, type[SearchDesc]]] = {
 def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) -> int | None:
     """Return the oid of the configuration or dictionary with a possibly qualified name, or None."""
     *schemas, name = parts[-2:]
-    if schemas in ([], ["pg_catalog"]) and (oid := built_in_oid(kind, f'"{name}"')):
+    oid = built_in_oid(kind, f'"{name}"') if schemas in ([], ["pg_catalog"]) else None
+    if oid and (schemas or oid not in ESTONIAN_OIDS):
         return oid
     catalog = context.catalog
     here = context.info.database_id
@@ -42,7 +45,7 @@ def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) ->
         if stored := catalog.search_object(here, DESCRIPTORS[kind], name, schema.id):
             return stored.id
     if kind != "regdictionary":
-        return None
+        return oid
     return (
         UNACCENT if name == "unaccent" else built_in_oid(kind, f'"{name}"')
     )  # Any schema may qualify these.
@@ -75,14 +78,26 @@ def _dictionary(stored: SearchDictionaryDesc) -> Dictionary:
 
 
 @lru_cache(maxsize=64)
-def compile_search_objects(stored: tuple[SearchDesc, ...]) -> SearchObjects:
+def compile_search_objects(
+    stored: tuple[SearchDesc, ...], *, has_revised_stems: bool = False
+) -> SearchObjects:
     dictionaries = {one.id: _dictionary(one) for one in stored if isinstance(one, SearchDictionaryDesc)}
-    compile_one = SearchObjects({}, dictionaries).compile
+    compile_one = SearchObjects({}, dictionaries, has_revised_stems).compile
     configurations = (one for one in stored if isinstance(one, SearchConfigurationDesc))
-    return SearchObjects({one.id: compile_one(one.by_token_type) for one in configurations}, dictionaries)
+    return SearchObjects(
+        {one.id: compile_one(one.by_token_type) for one in configurations}, dictionaries, has_revised_stems
+    )
+
+
+def database_search_objects(catalog: Catalog, database_id: int) -> SearchObjects:
+    """Return a database's configurations and dictionaries, with the stems of its option STEMMER_VERSION."""
+    postgres = BY_MAJOR[catalog.database_versions(database_id).stemmer_version]
+    return compile_search_objects(
+        catalog.search_objects(database_id), has_revised_stems=postgres.has_revised_stems
+    )
 
 
 @lru_cache(maxsize=1024)
-def with_search_objects(fn: Callable[..., Datum], stored: tuple[SearchDesc, ...]) -> Callable[..., Datum]:
+def with_search_objects(fn: Callable[..., Datum], objects: SearchObjects) -> Callable[..., Datum]:
     """Give a function its objects. The cache makes equal calls compare equal, so that they can match an index."""
-    return partial(fn, objects=compile_search_objects(stored))
+    return partial(fn, objects=objects)

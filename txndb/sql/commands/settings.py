@@ -21,6 +21,7 @@ from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_ta
 from txndb.sql.catalog.text_search import find_search_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.database_versions import following_mode
 from txndb.sql.ddl.databases import store_template
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
 from txndb.sql.ddl.roles import must_manage
@@ -30,7 +31,7 @@ from txndb.sql.session.api import Result, text_columns
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
+from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import (
@@ -41,6 +42,7 @@ from txndb.sql.session.settings import (
     display_name,
     warn_if_misleading,
 )
+from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS
 from txndb.sql.types.search.configurations import built_in_oid
 
 
@@ -113,7 +115,11 @@ async def show_setting(
             if one.is_listed_in(session.context.info.postgres.major)
         ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
-    value = parameters.show(node.name)
+    if node.name in DATABASE_VERSION_SETTINGS:
+        async with session.context.using_newest_catalog(block):
+            value = parameters.show(node.name)
+    else:
+        value = parameters.show(node.name)
     return Result("SHOW", text_columns(display_name(node.name)), [(value,)])
 
 
@@ -144,7 +150,9 @@ async def alter_settings(
         if name is not None and value is not None:
             if name.lower() in TENANT_SETTINGS:
                 c.needs("weights and limits of tenants", node.pos, Since.TENANTS)
-            session.context.settings.check(name, value)
+            checked = session.context.settings.check(name, value)
+            if name.lower() == COMPATIBILITY and isinstance(owner, DatabaseDesc) and node.role is None:
+                owner = following_mode(c, owner, POSTGRES_VERSIONS[checked])
             warn_if_misleading(name, value, session.context.locks.warn)
             kept.append(Setting(name.lower(), value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])

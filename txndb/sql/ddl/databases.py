@@ -21,6 +21,7 @@ from txndb.sql.ddl.collations import builtin_locale
 from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.database_versions import VERSION_OPTIONS, changed_versions, new_versions
 from txndb.sql.ddl.options import given_options, record
 from txndb.sql.ddl.role_names import find_role
 from txndb.sql.parse import ast
@@ -32,10 +33,11 @@ from txndb.sql.types.collations import DEFAULT, FULL_CASE_LOCALE, icu_locale
 from txndb.sql.types.encodings import find_encoding
 
 _ALTERABLE: Final = frozenset(("allow_connections", "connection_limit", "is_template"))
-_OPTIONS: Final = _ALTERABLE | words(
+_FIXED: Final = words(
     """owner template encoding locale lc_collate lc_ctype icu_locale locale_provider collation_version tablespace oid
     strategy builtin_locale icu_rules"""
 )
+_OPTIONS: Final = _ALTERABLE | VERSION_OPTIONS | _FIXED
 _CHOICES: Final = {"strategy": ("wal_log", "file_copy"), "locale_provider": ("libc", "icu", "builtin")}
 _CLIENT_ENCODINGS: Final = words("BIG5 GB18030 GBK JOHAB SHIFT_JIS_2004 SJIS UHC")
 _UTF8_NUMBER: Final = "6"
@@ -79,6 +81,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
     made = _with_access(
         c, _with_locale(c, DatabaseDesc(await c.new_ids(1), node.name, role.id), given), given
     )
+    made = replace(made, versions=new_versions(c, template, given))
     if template is None:
         c.apply([made])
     elif c.kv.version_in_use >= Since.TEMPLATE_COPIES:
@@ -262,12 +265,14 @@ def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
 async def alter_database(c: DdlContext, node: ast.AlterDatabase) -> str:
     c.needs("changes of a database's options", node.pos, Since.RECORDED_OPTIONS)
     defaults = {"allow_connections": "true", "connection_limit": "-1", "is_template": "false"}
-    given = given_options(node.options, _ALTERABLE)
+    defaults |= dict.fromkeys(VERSION_OPTIONS, str(c.info.postgres.major))
+    given = given_options(node.options, _ALTERABLE | VERSION_OPTIONS)
     given = {option.name: given.get(option.name, defaults[option.name]) for option in node.options}
     database = c.find_database(node.name)
     c.acl_checker.must_own(database)
     if database.id == c.info.database_id and boolean(given.get("allow_connections", "")) is False:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot disallow connections for current database")
+    database = replace(database, versions=changed_versions(c, database, given))
     c.apply([_with_access(c, database, given)])
     return "ALTER DATABASE"
 

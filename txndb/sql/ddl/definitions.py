@@ -221,6 +221,7 @@ def with_drafts_defined(c: DdlContext, table: TableDesc) -> TableDesc:
 
 def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """Bind the expression of a generated column over the table's columns."""
+    st.is_as_stored = True
     value = row_binder(st, table, "column generation expressions").bind(expr)
     bound = assign(st, value, column)
     for part in walk(coerce(st, value, column_type(column), Coercion.ASSIGNMENT)):
@@ -253,6 +254,7 @@ def is_mutable(part: Expr) -> bool:
 
 def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Expr:
     """Bind an expression or the predicate of an index over the table's columns."""
+    st.is_as_stored = True
     binder = row_binder(st, table, clause)
     bound = binder.bind_condition(expr, "WHERE") if clause == "index predicates" else binder.bind_known(expr)
     if any(map(is_mutable, walk(fold(bound)))):

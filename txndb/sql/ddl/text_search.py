@@ -34,7 +34,13 @@ from txndb.sql.parse.ast.definitions import (
     SetMapping,
 )
 from txndb.sql.parse.ast.kinds import ObjectKind
-from txndb.sql.types.search.configurations import NOUNS, SKIPPED_TYPES, TOKEN_TYPES, built_in_mappings
+from txndb.sql.types.search.configurations import (
+    ESTONIAN_OIDS,
+    NOUNS,
+    SKIPPED_TYPES,
+    TOKEN_TYPES,
+    built_in_mappings,
+)
 from txndb.sql.types.search.dictionaries import LANGUAGES, STOP_WORD_LISTS
 
 SEARCH_KINDS: Final = {
@@ -59,6 +65,8 @@ def _find_oid(c: DdlContext, kind: str, name: ast.Name) -> int:
         if name.schema not in (None, "pg_catalog"):
             c.find_schema(name.parts[-2])
         raise undefined_search_object(kind, name.parts)
+    if oid in ESTONIAN_OIDS:
+        c.needs("text search objects for Estonian", name.pos, Since.ESTONIAN)
     return oid
 
 
@@ -66,6 +74,8 @@ def maybe_search_object(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Sear
     """Return a user's configuration or dictionary, or None if there is none. Raise 42501 for a built-in one."""
     must_be_here(c.info, name)
     if (oid := find_search_oid(CatalogContext(c.catalog, c.info), SEARCH_KINDS[kind], name.parts)) is None:
+        return None
+    if oid in ESTONIAN_OIDS and not c.info.postgres.has_catalog_of_18:
         return None
     if not isinstance(stored := c.catalog.by_id(oid), SearchDesc):
         raise sql_error(
@@ -93,7 +103,7 @@ async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
     else:
         options = tuple((one.name, str(one.as_name())) for one in node.options if one.name != "template")
         made = SearchDictionaryDesc(0, *place, _template(node.options), options)
-        _check_options(made, node.pos)
+        _check_options(c, made, node.pos)
     kind = SEARCH_KINDS[node.kind]
     if c.catalog.search_object(made.database_id, DESCRIPTORS[kind], made.name, made.schema_id):
         # PostgreSQL reports this as a violation of its catalog's index, and scripts catch that error.
@@ -134,7 +144,7 @@ def _template(options: Sequence[DefinitionOption]) -> str:
     return name.name
 
 
-def _check_options(dictionary: SearchDictionaryDesc, position: int) -> None:
+def _check_options(c: DdlContext, dictionary: SearchDictionaryDesc, position: int) -> None:
     template = dictionary.template
     names = [name for name, _ in dictionary.options]
     for name, value in dictionary.options:
@@ -147,6 +157,8 @@ def _check_options(dictionary: SearchDictionaryDesc, position: int) -> None:
         if name == "language" and value.lower() not in (*LANGUAGES, "porter"):
             message = f'no Snowball stemmer available for language "{value}" and encoding "UTF8"'
             raise sql_error(SqlState.UNDEFINED_OBJECT, message)
+        if (name, value.lower()) == ("language", "estonian"):
+            c.needs("text search objects for Estonian", version=Since.ESTONIAN)
         if name in _BUILT_IN_FILES and value not in _BUILT_IN_FILES[name]:
             raise FeatureNotSupportedError(
                 f'{name} = "{value}" is not supported, because it names a file on the server',
@@ -167,7 +179,7 @@ async def alter_dictionary(c: DdlContext, node: AlterSearchDictionary) -> str:
         if option.value is not None:
             options[option.name] = str(option.as_name())
     changed = replace(stored, options=tuple(options.items()))
-    _check_options(changed, node.pos)
+    _check_options(c, changed, node.pos)
     c.apply([changed])
     return "ALTER TEXT SEARCH DICTIONARY"
 

@@ -197,7 +197,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     made = await _make(c, schema_id, node, node.query, "CREATE MATERIALIZED VIEW")
     if made is None:
         return "CREATE MATERIALIZED VIEW"
-    count = await _fill(c, made, node.query) if node.with_data else 0
+    count = await _fill(c, made, restore(c.catalog, query)) if node.with_data else 0
     c.apply([replace(made, query=query, populated=node.with_data)])
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 

@@ -6,16 +6,20 @@ import math
 import operator as op
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import product
 from typing import Final
 
 from txndb.sql.functions import comparison
-from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, identity
+from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, Revision, identity
 from txndb.sql.types import arithmetic, casts
 from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, INT2, INT4, INT8, MONEY, NUMERIC, TEXT, SqlType
 from txndb.sql.types.numeric import decimals, money, numericmath
 
 _RANGE_CHECKS: Final = {INT2: casts.int2_of, INT4: casts.int4_of, INT8: casts.int8_of}
+POWER_REVISION: Final = Revision(
+    lambda postgres: postgres.keeps_digits_of_powers, partial(numericmath.power, keeps_digits=True)
+)
 
 
 def range_checked(fn: Implementation, result: SqlType) -> Implementation:
@@ -76,7 +80,7 @@ def _floats_and_numerics() -> Iterator[Operator]:
     yield Operator("|/", (FLOAT8,), FLOAT8, numericmath.float_sqrt)
     yield Operator("||/", (FLOAT8,), FLOAT8, math.cbrt)
     yield Operator("%", (NUMERIC, NUMERIC), NUMERIC, decimals.modulo, source="numeric_mod({0}, {1})")
-    yield Operator("^", (NUMERIC, NUMERIC), NUMERIC, numericmath.power)
+    yield Operator("^", (NUMERIC, NUMERIC), NUMERIC, numericmath.power, revision=POWER_REVISION)
     yield Operator("-", (NUMERIC,), NUMERIC, decimals.negate, source="numeric_neg({0})")
     yield Operator("+", (NUMERIC,), NUMERIC, identity, source="{0}")
     yield Operator("@", (NUMERIC,), NUMERIC, decimals.absolute, source="{0}.copy_abs()")

@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import product
 from typing import Final
 
-from txndb.sql.functions.definition import Builtin, Function, Operator, added, swapped
+from txndb.sql.functions.definition import (
+    Builtin,
+    Function,
+    Implementation,
+    Operator,
+    Revision,
+    RevisionScope,
+    added,
+    swapped,
+)
 from txndb.sql.types import arithmetic, casts
 from txndb.sql.types.core import (
     BOOL,
@@ -23,10 +33,12 @@ from txndb.sql.types.core import (
     TIMESTAMP,
     TIMESTAMPTZ,
     TIMETZ,
+    SqlType,
 )
 from txndb.sql.types.datetime import clock, fromtemplate, interval, templates
 from txndb.sql.types.datetime import functions as fns
 from txndb.sql.types.numeric import templates as number_templates
+from txndb.sql.types.zones import may_be_own_abbreviation
 
 _now = partial(Function, needs="txn_time")
 _zoned = partial(Function, needs="session")
@@ -35,7 +47,38 @@ _FIELDS: Final = (INT4, INT4, INT4, INT4, INT4, FLOAT8)
 """The argument types of `make_timestamp`: year, month, day, hour, minute and second."""
 
 
-def _operators() -> Iterator[Operator]:
+def _with_infinity(fn: Implementation) -> Revision:
+    """Declare that `fn` replaces a function which raises an error where the result is an infinite interval."""
+    return Revision(lambda postgres: postgres.has_infinite_intervals, fn, scope=RevisionScope.ERRORS)
+
+
+def _difference(function: Function) -> Function:
+    """Add the revision of a function that subtracts timestamps."""
+    return replace(function, revision=_with_infinity(partial(function.fn, may_be_infinite=True)))
+
+
+def _with_zone_name(argument: int, function: Function) -> Function:
+    """Add the revision of a function that takes a zone's name, which may be an abbreviation of the session's zone."""
+    revision = Revision(
+        lambda postgres: postgres.prefers_session_zone_abbreviations,
+        lambda ctx, *args: function.fn(*args, session=ctx.zone),
+        scope=RevisionScope.SESSION,
+        argument=argument,
+        concerns=may_be_own_abbreviation,
+    )
+    return replace(function, revision=revision)
+
+
+def _interval_field(name: str, result: SqlType, fn: Implementation) -> Function:
+    revision = Revision(
+        lambda postgres: postgres.negates_interval_quarters,
+        partial(fn, negates_quarters=True),
+        concerns=fns.is_quarter,
+    )
+    return Function(name, (TEXT, INTERVAL), result, fn, revision=revision)
+
+
+def _operators() -> Iterator[Function]:
     for symbol, left, right, result, fn in (
         ("+", DATE, INTERVAL, TIMESTAMP, arithmetic.date_add_interval),
         ("+", DATE, TIME, TIMESTAMP, clock.date_and_time),
@@ -43,10 +86,14 @@ def _operators() -> Iterator[Operator]:
         ("+", TIME, INTERVAL, TIME, clock.add_interval),
         ("+", TIMETZ, INTERVAL, TIMETZ, clock.tz_add_interval),
         ("+", TIMESTAMP, INTERVAL, TIMESTAMP, interval.add_to_timestamp),
-        ("*", INTERVAL, FLOAT8, INTERVAL, interval.scale),
     ):
         yield Operator(symbol, (left, right), result, fn)
         yield Operator(symbol, (right, left), result, swapped(fn))
+    scale = partial(interval.scale, may_be_infinite=True)
+    yield Operator("*", (INTERVAL, FLOAT8), INTERVAL, interval.scale, revision=_with_infinity(scale))
+    yield Operator(
+        "*", (FLOAT8, INTERVAL), INTERVAL, swapped(interval.scale), revision=_with_infinity(swapped(scale))
+    )
     add = arithmetic.timestamptz_add_interval
     yield _zoned_operator("+", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, add)
     yield _zoned_operator("+", (INTERVAL, TIMESTAMPTZ), TIMESTAMPTZ, lambda ctx, a, b: add(ctx, b, a))
@@ -57,8 +104,8 @@ def _operators() -> Iterator[Operator]:
     yield Operator("-", (DATE, DATE), INT4, arithmetic.date_diff, source="date_diff({0}, {1})")
     yield Operator("-", (DATE, INTERVAL), TIMESTAMP, arithmetic.date_sub_interval)
     yield Operator("-", (TIMESTAMP, INTERVAL), TIMESTAMP, arithmetic.timestamp_sub_interval)
-    yield Operator("-", (TIMESTAMP, TIMESTAMP), INTERVAL, interval.between)
-    yield Operator("-", (TIMESTAMPTZ, TIMESTAMPTZ), INTERVAL, interval.between)
+    yield _difference(Operator("-", (TIMESTAMP, TIMESTAMP), INTERVAL, interval.between))
+    yield _difference(Operator("-", (TIMESTAMPTZ, TIMESTAMPTZ), INTERVAL, interval.between))
     yield Operator("-", (TIME, TIME), INTERVAL, clock.between)
     yield Operator("-", (TIME, INTERVAL), TIME, clock.subtract_interval)
     yield Operator("-", (TIMETZ, INTERVAL), TIMETZ, clock.tz_subtract_interval)
@@ -74,10 +121,11 @@ def _field_functions() -> Iterator[Function]:
         (TIME, *fns.of_clock(clock.extract, False)),
         (TIMETZ, *fns.of_clock(clock.extract_tz, True)),
         (TIMESTAMP, fns.part_timestamp, fns.extract_timestamp),
-        (INTERVAL, fns.part_interval, fns.extract_interval),
     ):
         yield Function("date_part", (TEXT, t), FLOAT8, part)
         yield Function("extract", (TEXT, t), NUMERIC, extract)
+    yield _interval_field("date_part", FLOAT8, fns.part_interval)
+    yield _interval_field("extract", NUMERIC, fns.extract_interval)
     yield _zoned("date_part", (TEXT, TIMESTAMPTZ), FLOAT8, fns.part_timestamptz)
     yield _zoned("extract", (TEXT, TIMESTAMPTZ), NUMERIC, fns.extract_timestamptz)
 
@@ -107,16 +155,18 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("timeofday", (), TEXT, templates.time_of_day, needs="clock"),
     Function("date_trunc", (TEXT, TIMESTAMP), TIMESTAMP, fns.date_trunc),
     _zoned("date_trunc", (TEXT, TIMESTAMPTZ), TIMESTAMPTZ, fns.date_trunc_tz),
-    Function("date_trunc", (TEXT, TIMESTAMPTZ, TEXT), TIMESTAMPTZ, fns.date_trunc_in_zone),
+    _with_zone_name(
+        2, Function("date_trunc", (TEXT, TIMESTAMPTZ, TEXT), TIMESTAMPTZ, fns.date_trunc_in_zone)
+    ),
     Function("date_trunc", (TEXT, INTERVAL), INTERVAL, fns.date_trunc_interval),
     *(Function("date_bin", (INTERVAL, t, t), t, fns.date_bin) for t in (TIMESTAMP, TIMESTAMPTZ)),
-    Function("age", (TIMESTAMP, TIMESTAMP), INTERVAL, interval.age),
-    _zoned("age", (TIMESTAMPTZ, TIMESTAMPTZ), INTERVAL, fns.age_timestamptz),
-    _now("age", (TIMESTAMP,), INTERVAL, fns.age_until_today),
-    _now("age", (TIMESTAMPTZ,), INTERVAL, fns.age_tz_until_today),
-    Function("timezone", (TEXT, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_zone),
-    Function("timezone", (TEXT, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_zone),
-    _now("timezone", (TEXT, TIMETZ), TIMETZ, clock.at_zone),
+    _difference(Function("age", (TIMESTAMP, TIMESTAMP), INTERVAL, interval.age)),
+    _difference(_zoned("age", (TIMESTAMPTZ, TIMESTAMPTZ), INTERVAL, fns.age_timestamptz)),
+    _difference(_now("age", (TIMESTAMP,), INTERVAL, fns.age_until_today)),
+    _difference(_now("age", (TIMESTAMPTZ,), INTERVAL, fns.age_tz_until_today)),
+    _with_zone_name(0, Function("timezone", (TEXT, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_zone)),
+    _with_zone_name(0, Function("timezone", (TEXT, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_zone)),
+    _now("timezone", (TEXT, TIMETZ), TIMETZ, clock.at_zone, reads_semantics=True),
     Function("timezone", (INTERVAL, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_offset),
     Function("timezone", (INTERVAL, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_offset),
     Function("timezone", (INTERVAL, TIMETZ), TIMETZ, clock.at_offset),
@@ -130,12 +180,14 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         16,
         _zoned("date_add", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_add_interval),
         _zoned("date_subtract", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_sub_interval),
-        Function("date_add", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.add_in_zone),
-        Function("date_subtract", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.subtract_in_zone),
+        _with_zone_name(2, Function("date_add", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.add_in_zone)),
+        _with_zone_name(
+            2, Function("date_subtract", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.subtract_in_zone)
+        ),
     ),
     *(Function("isfinite", (t,), BOOL, fns.is_finite_stamp) for t in (TIMESTAMP, TIMESTAMPTZ)),
     Function("isfinite", (DATE,), BOOL, fns.is_finite_date),
-    Function("isfinite", (INTERVAL,), BOOL, lambda _: True),
+    Function("isfinite", (INTERVAL,), BOOL, lambda span: not interval.infinite_sign(span)),
     Function("justify_hours", (INTERVAL,), INTERVAL, interval.justify_hours),
     Function("justify_days", (INTERVAL,), INTERVAL, interval.justify_days),
     Function("justify_interval", (INTERVAL,), INTERVAL, interval.justify_interval),
@@ -148,12 +200,15 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         "make_timestamp", _FIELDS, TIMESTAMP, fns.make_timestamp, parameters="year month mday hour min sec"
     ),
     _zoned("make_timestamptz", _FIELDS, TIMESTAMPTZ, fns.make_timestamptz),
-    Function(
-        "make_timestamptz",
-        (*_FIELDS, TEXT),
-        TIMESTAMPTZ,
-        fns.make_timestamptz_in,
-        parameters="year month mday hour min sec timezone",
+    _with_zone_name(
+        6,
+        Function(
+            "make_timestamptz",
+            (*_FIELDS, TEXT),
+            TIMESTAMPTZ,
+            fns.make_timestamptz_in,
+            parameters="year month mday hour min sec timezone",
+        ),
     ),
     Function(
         "make_interval",
@@ -164,7 +219,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         parameters="years=0 months=0 weeks=0 days=0 hours=0 mins=0 secs=0",
     ),
     Function("to_timestamp", (FLOAT8,), TIMESTAMPTZ, fns.from_unix_seconds),
-    _zoned("to_timestamp", (TEXT, TEXT), TIMESTAMPTZ, fromtemplate.to_timestamp),
+    _zoned("to_timestamp", (TEXT, TEXT), TIMESTAMPTZ, fromtemplate.to_timestamp, reads_semantics=True),
     Function("to_date", (TEXT, TEXT), DATE, fromtemplate.to_date),
     Function("to_number", (TEXT, TEXT), NUMERIC, number_templates.to_number),
     Function("to_char", (TIMESTAMP, TEXT), TEXT, templates.timestamp_to_char),

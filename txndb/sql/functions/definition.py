@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
+from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal, Self, TypeVar
 
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
@@ -141,6 +142,30 @@ def added(since_postgres: int, *builtins: B) -> tuple[B, ...]:
     )
 
 
+class RevisionScope(Enum):
+    """What a `Revision` changes, which decides whether stored definitions use it."""
+
+    RESULTS = auto()
+    """Values change. Stored definitions follow their database's FUNCTION_VERSION."""
+    ERRORS = auto()
+    """Only errors become values, so all stored definitions can use it."""
+    SESSION = auto()
+    """An immutable function comes to depend on the session, so no stored definition can use it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """The implementation that replaces a function's own in the versions of PostgreSQL for which `is_in` holds."""
+
+    is_in: Callable[[PostgresVersion], bool]
+    fn: Implementation
+    _: KW_ONLY
+    scope: RevisionScope = RevisionScope.RESULTS
+    argument: int = 0
+    concerns: Callable[[str], bool] | None = None
+    """Whether the implementations may differ if the argument at the position `argument` is this constant."""
+
+
 @dataclass(frozen=True, slots=True)
 class Function(Builtin):
     """A scalar function."""
@@ -171,6 +196,16 @@ class Function(Builtin):
     Such a function calls `yield_point` to let the event loop run other work. That only works if the statement runs on a
     greenlet (see `sql.bridge`).
     """
+    revision: Revision | None = None
+    reads_semantics: bool = False
+    """Whether the result depends on `EvalContext.semantics`, as that of parsing a timestamp or an interval does."""
+
+    def revised_form(self) -> Self:
+        """Return the function with the implementation of its revision."""
+        assert self.revision is not None
+        if self.revision.scope is RevisionScope.SESSION:
+            return replace(self, fn=self.revision.fn, needs="session", volatility="s")
+        return replace(self, fn=self.revision.fn)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
-"""`ts_headline`: an excerpt of a document with the query's words highlighted, chosen by the rules of PostgreSQL 15.
+"""`ts_headline`: an excerpt of a document with the query's words highlighted, chosen by the rules of PostgreSQL.
 
 The choice is based on covers. A cover is a shortest run of tokens that begins at a query word and satisfies the query.
+PostgreSQL 15 tries every such beginning, whereas later versions take only the last one before each match is complete.
 By default, the excerpt is the best cover, lengthened or shortened to the requested number of words. With the option
 MaxFragments, it consists of several fragments, each taken from a cover.
 """
@@ -8,7 +9,7 @@ MaxFragments, it consists of several fragments, each taken from a cover.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
@@ -100,9 +101,9 @@ class _Text:
         self._last = len(self.tokens) - 1
         self._steps = 0
 
-    def _step(self) -> None:
+    def _step(self, count: int = 1) -> None:
         yield_point()
-        self._steps += 1
+        self._steps += count
         if self._steps > STEPS_MAX:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "the text has too many matches for a headline")
 
@@ -138,7 +139,29 @@ class _Text:
         """
         return next(filter(self._may_end, range(start, stop, 1 if start < stop else -1)), stop)
 
-    def _covers(self) -> Iterator[Excerpt]:
+    def _vector_of(self, hits: list[int]) -> Vector:
+        vector: Vector = {}
+        for at in hits:
+            self._step()
+            vector.setdefault(self.tokens[at].lexeme, {})[self._positions[at]] = 0
+        return vector
+
+    def shortest_covers(self) -> Iterator[Excerpt]:
+        terms = matching.required_terms(self._vector_of(self._hits), self._query, self._step)
+        positions = [self._positions[at] for at in self._hits]
+        start = 0
+        while terms and all(ends[-1] >= start for ends, _ in terms):
+            self._step(len(terms))
+            end = max(ends[bisect_left(ends, start)] for ends, _ in terms)
+            start = max(
+                start, min(ends[bisect_right(ends, end + width) - 1] - width for ends, width in terms)
+            )
+            hits = self._hits[bisect_left(positions, start) : bisect_right(positions, end)]
+            if hits and matching.meets(self._vector_of(hits), self._query):
+                yield hits[0], hits[-1]
+            start += 1
+
+    def covers(self) -> Iterator[Excerpt]:
         longest = max(10 * self._options.maxwords, 100) * max(1, self._options.maxfragments)
         for number, first in enumerate(self._hits):
             part: Vector = {}
@@ -164,33 +187,33 @@ class _Text:
             first = self._good_end(self._reach_back(last, least), self._reach_back(last, most))
         return first, last
 
-    def best(self) -> list[Excerpt]:
+    def best(self, covers: Iterator[Excerpt]) -> list[Excerpt]:
         """Choose the single best excerpt, as a list of one. The list is empty if nothing matches the query.
 
         Prefer an excerpt that contains a complete match, then one with more query words, then one that ends at a query
         word or a word longer than ShortWord.
         """
         rated = []
-        for cover in self._covers():
+        for cover in covers:
             first, last = self._around(*cover)
             hits = bisect_left(self._hits, last + 1) - bisect_left(self._hits, first)
             rated.append(((last >= cover[1], hits, self._may_end(last)), (first, last)))
         return [max(rated, key=lambda pair: pair[0])[1]] if rated else []
 
-    def _pieces(self) -> Iterator[Excerpt]:
+    def _pieces(self, covers: Iterator[Excerpt]) -> Iterator[Excerpt]:
         """Yield candidate fragments: each run of tokens that matches the query, cut into pieces of about MaxWords words
         at most.
 
         Every piece begins and ends at a query word.
         """
-        for first, last in self._covers():
+        for first, last in covers:
             while hits := self._hits_in(first, last):
                 self._step()
                 end = self._hits_in(hits[0], min(last, self._reach(hits[0], self._options.maxwords) + 1))[-1]
                 yield hits[0], end
                 first = end + 1
 
-    def fragments(self) -> list[Excerpt]:
+    def fragments(self, covers: Iterator[Excerpt]) -> list[Excerpt]:
         """Choose up to MaxFragments non-overlapping excerpts, and return them in document order.
 
         Candidates with more query words are preferred, then shorter ones. Each is extended on both sides to at most
@@ -198,7 +221,9 @@ class _Text:
         """
         chosen: list[Excerpt] = []
         most = self._options.maxwords
-        for first, last in sorted(self._pieces(), key=lambda p: (-len(self._hits_in(*p)), self._length(*p))):
+        for first, last in sorted(
+            self._pieces(covers), key=lambda p: (-len(self._hits_in(*p)), self._length(*p))
+        ):
             at = bisect_left(chosen, (first, first))
             low = chosen[at - 1][1] + 1 if at else 0
             high = chosen[at][0] - 1 if at < len(chosen) else self._last
@@ -233,9 +258,17 @@ class _Text:
         return "".join(parts)
 
 
-def headline(configuration: Configuration, text: str, query: str, options: str = "") -> str:
+def headline(
+    configuration: Configuration,
+    text: str,
+    query: str,
+    options: str = "",
+    *,
+    has_shortest_covers: bool = False,
+) -> str:
     given = _options(options)
     found = _Text(configuration, text, _without_weights(queries.load(query)), given)
+    covers = found.shortest_covers() if has_shortest_covers else found.covers()
     if given.maxfragments:
-        return found.show(found.fragments())
-    return found.show([(0, len(found.tokens) - 1)] if given.highlightall else found.best())
+        return found.show(found.fragments(covers))
+    return found.show([(0, len(found.tokens) - 1)] if given.highlightall else found.best(covers))

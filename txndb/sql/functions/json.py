@@ -15,6 +15,7 @@ from txndb.sql.functions.definition import (
     Function,
     Implementation,
     Operator,
+    Revision,
     SetFunction,
     added,
     collect,
@@ -37,6 +38,7 @@ from txndb.sql.types.core import (
     SqlType,
 )
 from txndb.sql.types.json import access, path, text
+from txndb.sql.types.json.pathtext import has_datetime_methods
 
 _session = partial(Function, needs="session")
 
@@ -134,6 +136,23 @@ def _jsonb_operators() -> Iterator[Builtin]:
         yield Function(name, (JSONB, right), result, fn)
 
 
+def _path_revision(fn: Implementation) -> Revision:
+    return Revision(
+        lambda postgres: postgres.reads_zone_names_in_json_paths,
+        fn,
+        argument=1,
+        concerns=has_datetime_methods,
+    )
+
+
+def _path_operator(symbol: str, fn: Implementation) -> Operator:
+    def silently(value: str, query: str, *, reads_zone_names: bool = False) -> Datum:
+        return fn(value, query, "{}", True, reads_zone_names=reads_zone_names)
+
+    revision = _path_revision(partial(silently, reads_zone_names=True))
+    return Operator(symbol, (JSONB, JSONPATH), BOOL, silently, revision=revision)
+
+
 def _path_function(
     kind: type[Function], name: str, result: SqlType, fn: Implementation
 ) -> Iterator[Function]:
@@ -141,8 +160,15 @@ def _path_function(
     plain = kind(
         name, (JSONB, JSONPATH, JSONB, BOOL), result, fn, optional=2, parameters="target path vars={} silent"
     )
-    yield plain
-    yield replace(plain, name=f"{name}_tz", fn=path.zoned(fn), needs="session")
+    revised = partial(fn, reads_zone_names=True)
+    yield replace(plain, revision=_path_revision(revised))
+    yield replace(
+        plain,
+        name=f"{name}_tz",
+        fn=path.zoned(fn),
+        needs="session",
+        revision=_path_revision(path.zoned(revised)),
+    )
 
 
 _editor = partial(Function, arg_types=(JSONB, TEXT_ARRAY, JSONB, BOOL), result=JSONB, optional=1)
@@ -158,8 +184,8 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("->", (JSONB, INT4), JSONB, access.item),
     Operator("->>", (JSONB, TEXT), TEXT, access.member_text),
     Operator("->>", (JSONB, INT4), TEXT, access.item_text),
-    Operator("@?", (JSONB, JSONPATH), BOOL, lambda value, query: path.exists(value, query, "{}", True)),
-    Operator("@@", (JSONB, JSONPATH), BOOL, lambda value, query: path.match(value, query, "{}", True)),
+    _path_operator("@?", path.exists),
+    _path_operator("@@", path.match),
     *_path_function(Function, "jsonb_path_exists", BOOL, path.exists),
     *_path_function(Function, "jsonb_path_match", BOOL, path.match),
     *_path_function(Function, "jsonb_path_query_array", JSONB, path.query_array),

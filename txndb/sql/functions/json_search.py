@@ -55,7 +55,13 @@ def to_vector(configuration: Configuration, document: str, wanted: str = '"strin
 
 
 def mark_matches(
-    configuration: Configuration, document: str, query: str, options: str = "", *, is_jsonb: bool
+    configuration: Configuration,
+    document: str,
+    query: str,
+    options: str = "",
+    *,
+    is_jsonb: bool,
+    has_shortest_covers: bool = False,
 ) -> str:
     """Implement `ts_headline`, which replaces each string by its headline. Only jsonb keeps its white space."""
 
@@ -63,7 +69,15 @@ def mark_matches(
         length = 0
         for kind, token in _tokens(document):
             if kind == "string":
-                token = dump(headline(configuration, _unquote(token), query, options))
+                token = dump(
+                    headline(
+                        configuration,
+                        _unquote(token),
+                        query,
+                        options,
+                        has_shortest_covers=has_shortest_covers,
+                    )
+                )
             elif kind == "key":
                 token = dump(_unquote(token))
             elif kind == "space" and not is_jsonb:

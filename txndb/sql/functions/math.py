@@ -11,7 +11,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.functions.arithmetic import range_checked
+from txndb.sql.functions.arithmetic import POWER_REVISION, range_checked
 from txndb.sql.functions.definition import Builtin, Function, Implementation, added
 from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mod
 from txndb.sql.types.casts import int4_of
@@ -224,7 +224,9 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("log", (NUMERIC, NUMERIC), NUMERIC, numericmath.log),
     Function("cbrt", (FLOAT8,), FLOAT8, math.cbrt),
     Function("power", (FLOAT8, FLOAT8), FLOAT8, float_power, aliases=("pow",)),
-    Function("power", (NUMERIC, NUMERIC), NUMERIC, numericmath.power, aliases=("pow",)),
+    Function(
+        "power", (NUMERIC, NUMERIC), NUMERIC, numericmath.power, aliases=("pow",), revision=POWER_REVISION
+    ),
     Function("scale", (NUMERIC,), INT4, decimals.scale_or_null),
     Function("min_scale", (NUMERIC,), INT4, lambda value: decimals.scale_or_null(decimals.trim_scale(value))),
     Function("trim_scale", (NUMERIC,), NUMERIC, decimals.trim_scale),

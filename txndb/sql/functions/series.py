@@ -13,7 +13,12 @@ from txndb.sql.functions.definition import Builtin, SetFunction, added
 from txndb.sql.types.arithmetic import timestamptz_add_interval
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TEXT, TIMESTAMP, TIMESTAMPTZ
-from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz
+from txndb.sql.types.datetime.interval import (
+    Interval,
+    add_to_timestamp,
+    add_to_timestamptz,
+    infinite_sign,
+)
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.zones import zone_by_name
 
@@ -44,6 +49,8 @@ def _numerics(value: Decimal, stop: Decimal, step: Decimal = Decimal(1)) -> Iter
 def _timestamps(
     value: int, stop: int, step: Interval, add: Callable[[int, Interval], int] = add_to_timestamp
 ) -> Iterator[tuple[int]]:
+    if infinite_sign(step):
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "step size cannot be infinite")
     ascends = _ascends(add_to_timestamp(0, step))
     while value <= stop if ascends else value >= stop:
         yield (value,)

@@ -16,6 +16,7 @@ from txndb.sql.functions.definition import (
     Function,
     Implementation,
     Operator,
+    Revision,
     SetFunction,
     Types,
     added,
@@ -128,8 +129,10 @@ def _configured(name: str, args: Types, result: SqlType, fn: Implementation) -> 
 
 
 def _headlines(document: SqlType, fn: Implementation) -> Iterator[Function]:
-    for one in _configured("ts_headline", (document, TSQUERY, TEXT), document, fn):
-        yield replace(one, optional=1, is_slow=True)
+    overloads = partial(_configured, "ts_headline", (document, TSQUERY, TEXT), document)
+    for one, revised in zip(overloads(fn), overloads(partial(fn, has_shortest_covers=True)), strict=True):
+        revision = Revision(lambda postgres: postgres.has_shortest_headline_covers, revised.fn)
+        yield replace(one, optional=1, is_slow=True, revision=revision)
 
 
 def _ranking(name: str, fn: Implementation) -> Iterator[Function]:

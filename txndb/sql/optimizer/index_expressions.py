@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from txndb.sql.catalog.descriptors import IndexDesc
 from txndb.sql.optimizer.conditions import rejects_null
 from txndb.sql.optimizer.properties import by_position, ids_of
@@ -114,6 +116,10 @@ def _matches_with_params(index_expr: Expr, expr: Expr) -> bool:
     """Whether `expr` equals `index_expr`, except that it may have parameters where `index_expr` has constants."""
     if isinstance(index_expr, Const):
         return index_expr == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
+    if (
+        isinstance(expr, Call) and expr.is_unlike_stored
+    ):  # A constant argument may show that the values are the same.
+        expr = replace(expr, is_unlike_stored=False)
     index_args = index_expr.children()
     args = expr.children()
     if isinstance(expr, InList | Or) and len(index_args) > UNPADDED_ITEMS_MAX:

@@ -132,6 +132,8 @@ class Call(Expr, frozen=True):
     cast: bool = False
     never_null: bool = False
     """The result is not NULL unless an argument is. Strictness does not imply this: `j ->> 'k'` is strict."""
+    is_unlike_stored: bool = False
+    """Whether the same call may have another value in a stored definition (`binder.scalar.revisions`)."""
 
     def children(self) -> tuple[Expr, ...]:
         return self.args
@@ -145,6 +147,7 @@ class Call(Expr, frozen=True):
             and self.name == other.name
             and self.type == other.type
             and self.args == other.args
+            and self.is_unlike_stored == other.is_unlike_stored
         )
 
     def __hash__(self) -> int:

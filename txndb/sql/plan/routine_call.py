@@ -6,7 +6,7 @@ import msgspec
 
 from txndb.primitives.datum import Datum
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.context import EvalContext
+from txndb.sql.types.context import EvalContext, call_as_stored
 from txndb.sql.types.core import SqlType
 
 
@@ -21,7 +21,11 @@ class RoutineCall(msgspec.Struct, frozen=True):
     """For each output of a procedure, the position of its argument in the call, or -1 if it has none."""
     collation: Collation | None = None
     """The collation of the arguments, which the parameters and the local variables take."""
+    function_version: int = 0
+    """The database's option of that name if the routine counts as a stored definition, and otherwise 0."""
 
     def __call__(self, ctx: EvalContext, *values: Datum) -> Datum:
+        if self.function_version and not ctx.semantics.is_stored:
+            return call_as_stored(self.function_version, self, ctx, *values)
         assert ctx.routines is not None
         return ctx.routines.call(self, values)

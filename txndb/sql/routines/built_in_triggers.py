@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.text_search import compile_search_objects
+from txndb.sql.catalog.text_search import database_search_objects
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.types import EvalContext, parse_text
@@ -50,7 +50,7 @@ def update_search_column(firing: TriggerEvent, env: EvalContext) -> Record:
         return row
     cells: list[Datum] = list(row)
     session = session_of(env)
-    objects = compile_search_objects(session.catalog.search_objects(session.info.database_id))
+    objects = database_search_objects(session.catalog, session.info.database_id)
     cells[place] = words.to_vector(
         objects.configuration(oid), *(row[at] for at in places if row[at] is not None), gap=0
     )

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
-from txndb.releases.versions import RELEASE
+from txndb.releases.versions import RELEASE, Since
 from txndb.resources.scheduler import Flow
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
@@ -40,6 +40,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
 from txndb.sql.types.casts import Coercion
+from txndb.sql.types.context import Semantics
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
@@ -79,6 +80,7 @@ class SessionContext:
             database=info.database,
             session=self.functions,
             scans=services.statements.scans,
+            on_semantics_change=self.identity.note_semantics,
         )
         info.attached_backend = Backend(
             env=self.env,
@@ -114,6 +116,13 @@ class SessionContext:
         """A counter that increases whenever a setting changes."""
         self.apply_settings()
 
+    def adopt_semantics(self) -> None:
+        """Let functions follow the session's mode, as soon as all nodes can compute their revised results."""
+        if self.services.kv.version_in_use >= Since.REVISED_FUNCTIONS:
+            self.env.use_semantics(Semantics(self.info.postgres.major))
+        else:
+            self.env.use_semantics(Semantics(is_upgraded=False))
+
     def result_account(self) -> LastingAccount:
         """Return an account for rows that a cursor, a portal or a function holds."""
         return LastingAccount(self.results)
@@ -123,6 +132,9 @@ class SessionContext:
 
         DDL on the objects looked up then conflicts with the transaction (rule D9).
         """
+        semantics = self.env.semantics
+        if not (semantics.is_upgraded or semantics.is_stored):
+            self.adopt_semantics()
         lease = block.lease
         tracking = self._tracking_catalog
         read_set = lease.noted if lease is not None else None

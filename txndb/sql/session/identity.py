@@ -19,6 +19,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.session.search_path import SearchPath
 from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
+from txndb.sql.types.context import Semantics
 
 
 class Identity:
@@ -33,6 +34,13 @@ class Identity:
         self._permitted: dict[tuple[str, str], RoleDesc] = {}
         self._acting_role: RoleDesc | None = None
         self._search_path = search_path
+        self._roles_key = ""
+        self._semantics_key = ""
+
+    def note_semantics(self, semantics: Semantics) -> None:
+        """Keep the plans that are made under different semantics apart in the caches."""
+        self._semantics_key = f" {semantics.major} {semantics.is_stored} {semantics.is_upgraded}"
+        self._functions.info.privileges_key = self._roles_key + self._semantics_key
 
     def permit(self, key: str, value: str | None) -> None:
         """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
@@ -76,7 +84,8 @@ class Identity:
         info.user = user.name
         info.role_id = user.id
         info.session_role_id = self.session_user.id
-        info.privileges_key = f"{user.id} {info.session_role_id} {info.row_security} {info.postgres.major}"
+        self._roles_key = f"{user.id} {info.session_role_id} {info.row_security} {info.postgres.major}"
+        info.privileges_key = self._roles_key + self._semantics_key
         self._search_path.refresh()
 
     @contextmanager

@@ -15,6 +15,8 @@ TRANSACTION_PARAMETERS: Final = {
 }
 """The parameters that are transaction modes rather than session settings, with their defaults."""
 
+DATABASE_VERSION_SETTINGS: Final = ("txndb.function_version", "txndb.stemmer_version")
+
 
 class FunctionParameters:
     """Implements the catalog's `SessionParameters` over a session's settings and current transaction."""
@@ -31,6 +33,9 @@ class FunctionParameters:
             return context.parameters[key]
         if key in ("lc_collate", "lc_ctype"):
             return context.info.locale.get(key.replace("lc_", "dat")) or context.settings.show(name)
+        if key in DATABASE_VERSION_SETTINGS:
+            versions = context.functions.catalog.database_versions(context.info.database_id)
+            return str(getattr(versions, key.removeprefix("txndb.")))
         if key == "transaction_read_only":
             block = self._transactions.current
             return "on" if (context.reads_only if block is None else block.read_only) else "off"

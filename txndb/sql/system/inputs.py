@@ -139,13 +139,16 @@ def input_functions() -> list[CatalogFunction]:
     return [
         *added(
             16,
-            CatalogFunction("pg_input_is_valid", (TEXT, TEXT), BOOL, _is_valid, with_env=True),
+            CatalogFunction(
+                "pg_input_is_valid", (TEXT, TEXT), BOOL, _is_valid, with_env=True, reads_semantics=True
+            ),
             CatalogFunction(
                 "pg_input_error_info",
                 (TEXT, TEXT),
                 RECORD,
                 _error_info,
                 with_env=True,
+                reads_semantics=True,
                 columns=_ERROR_COLUMNS,
                 parameters="value type_name",
             ),
@@ -160,6 +163,7 @@ def input_functions() -> list[CatalogFunction]:
                 BOOL,
                 with_types(_populates),
                 with_env=True,
+                reads_semantics=True,
                 strict=False,
             ),
         ),

@@ -18,7 +18,13 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.casts import int2_of, int4_of, int8_of
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
-from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to_timestamptz, negate
+from txndb.sql.types.datetime.interval import (
+    Interval,
+    add_to_timestamp,
+    add_to_timestamptz,
+    infinite_sign,
+    negate,
+)
 from txndb.sql.types.numeric.decimals import division_by_zero
 from txndb.sql.types.numeric.floats import to_single
 
@@ -196,7 +202,9 @@ def date_sub_interval(days: int, span: Interval) -> int:
 
 
 def timestamp_sub_interval(stamp_us: int, span: Interval) -> int:
-    return stamp_us if calendar.is_infinite(stamp_us) else add_to_timestamp(stamp_us, negate(span))
+    if calendar.is_infinite(stamp_us) and not infinite_sign(span):
+        return stamp_us
+    return add_to_timestamp(stamp_us, negate(span))
 
 
 def timestamptz_add_interval(ctx: EvalContext, stamp_us: int, span: Interval) -> int:
@@ -204,7 +212,7 @@ def timestamptz_add_interval(ctx: EvalContext, stamp_us: int, span: Interval) ->
 
 
 def timestamptz_sub_interval(ctx: EvalContext, stamp_us: int, span: Interval) -> int:
-    if calendar.is_infinite(stamp_us):
+    if calendar.is_infinite(stamp_us) and not infinite_sign(span):
         return stamp_us
     return add_to_timestamptz(stamp_us, negate(span), ctx.zone)
 

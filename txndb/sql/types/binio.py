@@ -27,6 +27,7 @@ from txndb.sql.types.core import (
     typmod_applier,
     values_of,
 )
+from txndb.sql.types.datetime.interval import checked_input
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.range_bounds import bound_of, value_of
 from txndb.sql.types.nested.records import Record, class_of, field_types
@@ -94,6 +95,8 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     if sql_type.category == "E":
         return text_decoder(sql_type, ctx)
     found = values_of(sql_type).decode
+    if found is not None and sql_type.kind == ValueKind.INTERVAL:
+        return lambda data: checked_input(found(data), ctx)
     if found is not None:
         return found
     if sql_type.category == "R":

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol
 
 from txndb.errors import InternalError
+from txndb.primitives.datum import Datum
+from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15, PostgresVersion
 from txndb.sql.types.tid import Ctids
 from txndb.sql.types.zones import UTC, Zone
 
@@ -74,6 +76,29 @@ class Styles(NamedTuple):
 USUAL_STYLES = Styles()
 
 
+class Semantics(NamedTuple):
+    """The rules for the functions and conversions that differ between versions of PostgreSQL."""
+
+    major: int = POSTGRES_15.major
+    is_stored: bool = False
+    """Whether the running code counts as a stored definition. `major` is then the database's, not the session's."""
+    is_upgraded: bool = True
+    """Whether the cluster version has reached `Since.REVISED_FUNCTIONS`."""
+
+    @property
+    def postgres(self) -> PostgresVersion:
+        return BY_MAJOR[self.major]
+
+    @property
+    def is_infinite_interval_invalid(self) -> bool:
+        """Whether 'infinity' must stay invalid input, because an index may hold what an error handler made of it."""
+        return self.is_stored and not self.postgres.has_infinite_intervals
+
+    @property
+    def reads_infinite_intervals(self) -> bool:
+        return self.is_upgraded and not self.is_infinite_interval_invalid
+
+
 ScanTarget = tuple[int, int]
 """A table's id, and the id of the index that a scan uses, or `SEQUENTIAL`."""
 SEQUENTIAL: Final = 0
@@ -98,6 +123,9 @@ class EvalContext:
 
     zone: Zone = UTC
     styles: Styles = USUAL_STYLES
+    semantics: Semantics = field(default_factory=Semantics)
+    on_semantics_change: Callable[[Semantics], None] = lambda semantics: None
+    """Tells the session, whose cached plans depend on them."""
     search_configuration: str = "english"
     similarity_threshold: float = 0.3
     word_similarity_threshold: float = 0.6
@@ -123,11 +151,34 @@ class EvalContext:
     scans: ScanCounts = field(default_factory=lambda: defaultdict(int))
     """The node's counts, to which the executor adds each scan that it starts."""
 
+    def use_semantics(self, semantics: Semantics) -> None:
+        self.semantics = semantics
+        self.on_semantics_change(semantics)
+
+    @property
+    def abbreviation_zone(self) -> Zone:
+        """The zone whose abbreviations take precedence in input."""
+        return self.zone if self.semantics.postgres.prefers_session_zone_abbreviations else UTC
+
     def now_us(self) -> int:
         """Return the start time of the transaction, which is the value of now() and 'now'. If it is not set, read the
         clock.
         """
         return self.clock_us() if self.txn_time_us is None else self.txn_time_us
+
+
+def call_as_stored(major: int, fn: Callable[..., Datum], ctx: EvalContext, *args: Datum) -> Datum:
+    """Call `fn(ctx, *args)` as part of a stored definition, in a database with the FUNCTION_VERSION `major`."""
+    outer = ctx.semantics
+    if outer.is_stored:
+        return fn(ctx, *args)
+    if ctx is DEFAULT_CONTEXT:
+        ctx = EvalContext()
+    ctx.use_semantics(Semantics(major, is_stored=True, is_upgraded=outer.is_upgraded))
+    try:
+        return fn(ctx, *args)
+    finally:
+        ctx.use_semantics(outer)
 
 
 DEFAULT_CONTEXT = EvalContext()

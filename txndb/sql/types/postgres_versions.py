@@ -26,6 +26,22 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """A built-in function, type or collation that txndb 0.16 added follows the search path. Otherwise a user's
     object of the same name takes precedence.
     """
+    keeps_digits_of_powers: bool = False
+    """A `numeric` raised to an integer has 16 significant digits instead of 16 decimal places, so `10.0 ^ -18` is
+    not zero.
+    """
+    negates_interval_quarters: bool = False
+    """The quarter of a negative interval is negative."""
+    has_infinite_intervals: bool = False
+    """Arithmetic on infinite timestamps and factors gives infinite intervals, instead of raising 22008."""
+    prefers_session_zone_abbreviations: bool = False
+    """An abbreviation that the session's time zone uses, such as `CST` in `Asia/Shanghai`, means that zone."""
+    reads_zone_names_in_json_paths: bool = False
+    """JSON path methods such as `.datetime()` read times that end in `Z` or another zone abbreviation."""
+    has_shortest_headline_covers: bool = False
+    """`ts_headline` starts from the shortest passage that matches, instead of the first word of the query in the
+    text.
+    """
     has_system_user: bool = False
     """`system_user` is the authentication method and identity, instead of the role's name."""
     restrict_has_own_sqlstate: bool = False
@@ -36,6 +52,8 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """A read-only transaction cannot open a large object for writing. Otherwise only the write fails."""
     vacuum_includes_children: bool = False
     """VACUUM and ANALYZE include a table's inheritance children, unless ONLY is given."""
+    has_revised_stems: bool = False
+    """A new database has PostgreSQL 18's stems in text search."""
     has_virtual_columns: bool = False
     """A new generated column without STORED is virtual. Otherwise it is stored, with a warning. Sessions of both
     modes can read both kinds.
@@ -86,3 +104,15 @@ POSTGRES_18: Final = PostgresVersion(
 POSTGRES_VERSIONS: Final = {"postgres15": POSTGRES_15, "postgres18": POSTGRES_18}
 """The versions, by their value of the setting."""
 BY_MAJOR: Final = {version.major: version for version in POSTGRES_VERSIONS.values()}
+
+
+class DatabaseVersions(msgspec.Struct, frozen=True):
+    """The major versions of PostgreSQL as which a database computes the values that it stores, in every session."""
+
+    function_version: int = POSTGRES_15.major
+    """It selects the results of built-in functions in stored definitions (`binder.scalar.revisions`)."""
+    stemmer_version: int = POSTGRES_15.major
+    """It selects the stems of text search."""
+
+    def __str__(self) -> str:
+        return f"FUNCTION_VERSION {self.function_version} STEMMER_VERSION {self.stemmer_version}"

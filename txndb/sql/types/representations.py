@@ -432,7 +432,11 @@ def _timestamp_decoder(with_zone: str) -> Decoder:
     return decode
 
 
+_INFINITE_INTERVALS: Final = {form: value for value, form in interval.BINARY_FORMS.items()}
+
+
 def _encode_interval(value: Interval) -> bytes:
+    value = interval.BINARY_FORMS.get(value, value)
     return _INTERVAL.pack(value.microseconds, value.days, value.months)
 
 
@@ -440,7 +444,8 @@ def _decode_interval(data: bytes) -> Interval:
     if len(data) != _INTERVAL.size:
         bad_binary("interval")
     micros, days, months = _INTERVAL.unpack(data)
-    return Interval(months, days, micros)
+    value = Interval(months, days, micros)
+    return _INFINITE_INTERVALS.get(value, value)
 
 
 def _decode_bool(data: bytes) -> bool:
@@ -561,7 +566,7 @@ TIMESTAMPTZ: Final = Representation(
 INTERVAL: Final = Representation(
     ValueKind.INTERVAL,
     16,
-    _plain(interval.parse_interval),
+    lambda text, ctx: interval.checked_input(interval.parse_interval(text), ctx),
     interval.format_interval,
     _encode_interval,
     _decode_interval,

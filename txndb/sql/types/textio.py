@@ -118,7 +118,7 @@ def text_parser(sql_type: SqlType) -> Parser:
         return base
     if sql_type.oid == INTERVAL.oid:
         # The modifier also gives the unit of a bare number, as in INTERVAL '5' DAY.
-        return lambda text, ctx: interval.parse_interval(text, sql_type.typmod)
+        return lambda text, ctx: interval.checked_input(interval.parse_interval(text, sql_type.typmod), ctx)
     apply = typmod_applier(sql_type, explicit=False)
     if apply is None:
         return base

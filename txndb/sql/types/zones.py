@@ -101,6 +101,57 @@ class _WinterTime(Zone):
         return self.offset_at(local_us - super().offset_of_local(local_us) * 1_000_000)
 
 
+class _OwnAbbreviation(Zone):
+    """An abbreviation of a zone. At each instant it has the offset with which that zone has last used it."""
+
+    __slots__ = ("_uses", "_zone")
+
+    def __init__(self, name: str, zone: Zone, uses: list[tuple[int, int]]) -> None:
+        super().__init__(name, uses[0][1] if len(uses) == 1 else None)
+        self._zone = zone
+        self._uses = uses
+
+    def offset_at(self, instant_us: int) -> int:
+        if self._zone.abbreviation_at(instant_us).upper() == self.name:
+            return self._zone.offset_at(instant_us)
+        earlier = (offset for since_us, offset in reversed(self._uses) if since_us <= instant_us)
+        return next(earlier, self._uses[0][1])
+
+    def offset_of_local(self, local_us: int) -> int:
+        return self.offset_at(local_us - self._zone.offset_of_local(local_us) * 1_000_000)
+
+
+_SAMPLED_DAYS: Final = range(-170 * 365, 40 * 365, 28)
+"""The days since 2000 on which a zone's abbreviations are collected, because zoneinfo does not list them."""
+
+
+@lru_cache(maxsize=256)
+def own_abbreviations(zone: Zone) -> dict[str, Zone]:
+    """Return the meanings of the abbreviations that a zone has ever used, by their names in lower case."""
+    uses: dict[str, list[tuple[int, int]]] = {}
+    for days in _SAMPLED_DAYS if zone.fixed is None else (0,):
+        instant_us = days * 86_400_000_000
+        offset = zone.offset_at(instant_us)
+        known = uses.setdefault(zone.abbreviation_at(instant_us).upper(), [])
+        if not known or known[-1][1] != offset:
+            known.append((instant_us, offset))
+    return {
+        name.lower(): _OwnAbbreviation(name, zone, uses[name])
+        for name in uses
+        if may_be_own_abbreviation(name)
+    }
+
+
+def may_be_own_abbreviation(name: str) -> bool:
+    """Whether a name's meaning may depend on the session's zone. UTC and GMT always mean the offset 0."""
+    return name.isalpha() and name.lower() not in ("utc", "gmt")
+
+
+def zone_in(session: Zone, name: str) -> Zone:
+    """Return the zone of a name like `zone_by_name`, but prefer the abbreviations of the zone `session`."""
+    return own_abbreviations(session).get(name.lower()) or zone_by_name(name)
+
+
 _NAME_CHARACTERS_MAX: Final = 255
 """The length limit of a zone name, as in PostgreSQL. It matters because `ZoneInfo` parses a POSIX rule in quadratic
 time.

@@ -403,9 +403,11 @@ class DmlBinder:
             column.source = None
             column.origin = bare.origin
         exprs = self.queries.exprs(named, "index expressions")
+        self.st.is_as_stored = True
         wanted = [exprs.bind_known(as_written_now(element.expr)) for element in node.elements]
         where = node.target_where
         given = _conjuncts(exprs.bind_condition(as_written_now(where), "WHERE")) if where else []
+        self.st.is_as_stored = False
         stored = over_columns(self.st, self.target.table, scan.columns)
 
         def value(position: int) -> Expr:

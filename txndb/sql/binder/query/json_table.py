@@ -28,6 +28,7 @@ from txndb.sql.binder.scalar.json_syntax import (
     refuse_aggregate_clauses,
     word_of,
 )
+from txndb.sql.binder.scalar.revisions import with_bound_semantics
 from txndb.sql.binder.scalar.srf import join_function_scan
 from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.functions.json_queries import QueryFunction, TableLevel, table_rows
@@ -62,7 +63,8 @@ def bind_json_table(binder: BindsExprs, call: ast.FunctionCall) -> Logical:
     # Calls are equal if their names and arguments are, so the first argument tells this table from others.
     label = Const(TEXT, f"{level.path} {table.cells[0].id}")
     args = (label, bind_document(binder, document, JSONB), *values)
-    rows = Call(RECORD, "json_table", args, partial(table_rows, level, passing), None, False, "s", "session")
+    evaluate = with_bound_semantics(st, partial(table_rows, level, passing))
+    rows = Call(RECORD, "json_table", args, evaluate, None, False, "s", "session")
     plan: Logical = FunctionScan(tuple(table.cells), CATALOG_ROWS, (rows,))
     if binder.applies:  # Subqueries in the arguments run first.
         plan = join_function_scan(st, binder.take_applies(ValuesRows((), ((),))), cast(FunctionScan, plan))

@@ -44,6 +44,18 @@ class _Rows(NamedTuple):
 def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
     """Bind a function or ROWS FROM item in FROM. Return its plan, column names, alias and result types."""
     st = exprs.st
+    was_restored = st.is_restored
+    st.is_restored = not item.call.pos
+    try:
+        return _bind_functions(exprs, item)
+    finally:
+        st.is_restored = was_restored
+
+
+def _bind_functions(
+    exprs: ExprBinder, item: ast.FunctionRef
+) -> tuple[Logical, list[str], str, list[SqlType]]:
+    st = exprs.st
     first = item.call
     alias = item.alias.name if item.alias else _name(first)
     if isinstance(first, ast.FunctionCall) and is_json_table(item):

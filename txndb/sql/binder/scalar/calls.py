@@ -19,6 +19,7 @@ from txndb.sql.binder.scalar.domains import domain_of
 from txndb.sql.binder.scalar.fields import field_at
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS, argument_names, make_range
 from txndb.sql.binder.scalar.overloads import Overload, callable_functions, choose_overload, concrete_types
+from txndb.sql.binder.scalar.revisions import stored_version
 from txndb.sql.binder.scope import BindContext, BindsExprs
 from txndb.sql.catalog.descriptors import ROWID, ArgumentDesc, FunctionDesc, TypeDesc
 from txndb.sql.catalog.extensions import may_name_built_in
@@ -215,7 +216,8 @@ def _call(
         under_collation(_with_domain_collation(st.catalog, concrete(a.type_oid), a), inherited)
         for a in function.arguments
     )
-    routine = RoutineCall(function.id, types, result, written, inherited)
+    function_version = stored_version(st).major if st.binds_definition or function.volatility == "i" else 0
+    routine = RoutineCall(function.id, types, result, written, inherited, function_version)
     st.calls = True
     st.may_write |= function.volatility == "v"
     st.shares_snapshot |= function.volatility != "v"

@@ -23,6 +23,7 @@ from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import type_node
 from txndb.sql.binder.scalar.domains import base_type, find_domain
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
+from txndb.sql.binder.scalar.revisions import revised_input_cast
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import node
@@ -55,7 +56,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
-from txndb.sql.types.search.configurations import OLDEST_OIDS
+from txndb.sql.types.search.configurations import OLDEST_OIDS, known_since
 
 
 class LiteralNeededError(Exception):
@@ -111,6 +112,8 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, p
         st.check_storable(f"a cast from {source} to {target}", Since.EXPRESSIONS_OF_18)
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
         st.resolver.note_constant(expr.position, target)
+    if source.category in "SX":
+        found = revised_input_cast(st, expr, target, found)
     return apply_cast(expr, target, found)
 
 
@@ -131,7 +134,7 @@ def _search_object(st: BindContext, expr: Expr, target: SqlType, context: Coerci
         error.position = error.position or position
         raise
     if oid not in OLDEST_OIDS:
-        st.check_storable(f'"{expr.value}"', Since.SEARCH_OBJECTS)
+        st.check_storable(f'"{expr.value}"', known_since(oid))
     if st.resolver and position:
         st.resolver.note_constant(position, target)
     return Const(target, oid)

@@ -187,12 +187,16 @@ class ExprBinder:
             raise FeatureNotSupportedError(
                 f"{type(node).__name__} expressions are not supported", position=node.pos
             )
+        was_restored = st.is_restored
+        st.is_restored = not node.pos
         try:
             bound = with_derived_collation(st, handler(self, node))
         except TxndbError as error:
             if not error.position:
                 error.position = node.pos
             raise
+        finally:
+            st.is_restored = was_restored
         if st.used_extension or (isinstance(node, ast.Qualifiable) and node.schema):
             fns.note_member(st, node)
             if isinstance(bound, Call) and bound.name in POPULATING:

@@ -25,6 +25,7 @@ from txndb.sql.binder.scalar.collations import (
     under_collation,
     with_derived_collation,
 )
+from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.definitions import Node
@@ -32,7 +33,7 @@ from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.range_types import range_types
-from txndb.sql.catalog.text_search import with_search_objects
+from txndb.sql.catalog.text_search import database_search_objects, with_search_objects
 from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
@@ -152,20 +153,24 @@ def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
     found = for_collation(found, args)
-    if found.takes_search_objects and (stored := st.catalog.search_objects(st.info.database_id)):
-        found = replace(found, fn=with_search_objects(found.fn, stored))
-        st.resolves_names = True
+    coerced = _coerce_arguments(st, args, found)
+    found, is_unlike_stored = revised(st, found, coerced)
+    if found.takes_search_objects:
+        objects = database_search_objects(st.catalog, st.info.database_id)
+        found = replace(found, fn=with_search_objects(found.fn, objects))
+        st.resolves_names |= bool(objects.configurations or objects.dictionaries)
     return Call(
         found.result,
         found.name,
-        _coerce_arguments(st, args, found),
-        found.fn,
+        coerced,
+        with_bound_semantics(st, found.fn) if found.reads_semantics else found.fn,
         found.source,
         found.strict,
         found.volatility,
         found.needs,
         operator=isinstance(found, Operator),
         never_null=found.never_null,
+        is_unlike_stored=is_unlike_stored,
     )
 
 
@@ -374,6 +379,8 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
         st.calls = True  # The call may have to wait for storage.
     elif volatility == "s":
         called = untracked(called)
+    if found.reads_semantics:
+        called = with_bound_semantics(st, called)
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 
 
@@ -582,6 +589,16 @@ def bind_set(
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)
     note_member(st, call)
+    if any(function.revision for function in SET_FUNCTIONS[name]):
+        function = resolve_set(name, tuple(arg.type for arg in args))
+        rows = _call(st, args, function)
+        if (
+            rows.fn is not function.fn
+        ):  # By its name, the executor would find the function without its revision.
+            listed = msgspec.structs.replace(
+                rows, type=RECORD, fn=lambda *values: list(rows.fn(*values)), volatility="s"
+            )
+            return CATALOG_ROWS, (listed,), columns
     return name, args, columns
 
 

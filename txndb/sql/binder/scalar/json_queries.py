@@ -26,6 +26,7 @@ from txndb.sql.binder.scalar.json_syntax import (
     returning,
     word_of,
 )
+from txndb.sql.binder.scalar.revisions import reads_input_unlike_stored, with_bound_semantics
 from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.functions import json_build
 from txndb.sql.functions.json_queries import EMPTY, FAILED, Passing, QueryFunction
@@ -191,7 +192,14 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
     description = Const(TEXT, " ".join((*passing.names, f"RETURNING {target.type}", *words)))
     args = (description, document, path, *values)
     evaluated = Call(
-        RECORD, name, args, partial(function, passing), None, False, "i" if is_immutable else "s", "session"
+        RECORD,
+        name,
+        args,
+        with_bound_semantics(binder.st, partial(function, passing)),
+        strict=False,
+        volatility="i" if is_immutable else "s",
+        needs="session",
+        is_unlike_stored=reads_input_unlike_stored(binder.st, target.type),
     )
     outcome = Call(INT4, "outcome", (Operand(RECORD),), itemgetter(0), "{0}[0]")
     value = Call(target.type, "value", (Operand(RECORD),), itemgetter(1), "{0}[1]")

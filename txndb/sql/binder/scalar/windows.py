@@ -9,10 +9,12 @@ operator and its sort.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -41,6 +43,7 @@ from txndb.sql.types.core import (
     UNKNOWN,
     SqlType,
 )
+from txndb.sql.types.datetime import calendar, interval
 from txndb.sql.types.representations import ValueKind
 
 Windows = dict[str, ast.WindowSpec]
@@ -227,7 +230,29 @@ def _offset(
     if key.type.kind in (ValueKind.FLOAT, ValueKind.DECIMAL):
         end = "-inf" if first != descending else "inf"
         limit = Call(limit.type, f"at most {end}", (limit, value), partial(_defined_limit, end))
+    elif distance == INTERVAL and isinstance(limit, Call):
+        is_subtracted = bound.preceding != descending
+        lowest, highest = _INFINITIES[limit.type.category]
+        cancelled = highest if is_subtracted else lowest
+        widest = lowest if first != descending else highest
+        fn = partial(_temporal_limit, limit.fn, cancelled, widest)
+        limit = replace(limit, name=f"{limit.name} at most {widest}", fn=fn, source=None, operator=False)
     return offset, limit
+
+
+_INFINITIES: Final[dict[str, tuple[Datum, Datum]]] = {
+    "D": (calendar.MINUS_INFINITY, calendar.INFINITY),
+    "T": (interval.MINUS_INFINITY, interval.INFINITY),
+}
+"""The lowest and highest timestamp and interval, by the category of their types."""
+
+
+def _temporal_limit(shift: Callable[..., Datum], cancelled: Datum, widest: Datum, *args: Datum) -> Datum:
+    """Return the boundary of a RANGE frame. It is `widest` for an infinite offset from the infinite key `cancelled`."""
+    key, offset = args[-2:]
+    if offset == interval.MINUS_INFINITY:
+        return key  # The executor refuses a negative offset.
+    return widest if offset == interval.INFINITY and key == cancelled else shift(*args)
 
 
 def _defined_limit(end: str, limit: Datum, value: Datum) -> Datum:

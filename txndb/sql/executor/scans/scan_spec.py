@@ -303,8 +303,14 @@ class _Writer:
                 operator.fn is expr.fn and not operator.stored_since
             ):  # An older leaseholder lacks a newer one.
                 return ["op", expr.name, *args]
-        elif expr.name in _FUNCTIONS and builtin.resolve_function(expr.name, arg_types).fn is expr.fn:
-            return self._newer("fn", expr.name, *args)
+            if operator.revision and operator.revision.fn is expr.fn:
+                return ["revised op", expr.name, *args]  # No plan has a revision before all nodes know it.
+        elif expr.name in _FUNCTIONS:
+            function = builtin.resolve_function(expr.name, arg_types)
+            if function.fn is expr.fn:
+                return self._newer("fn", expr.name, *args)
+            if function.revision and function.revision.fn is expr.fn:
+                return self._newer("revised fn", expr.name, *args)
         raise NotExpressible
 
 
@@ -324,12 +330,12 @@ def _read(node: list[Any]) -> Expr:
             return IsTest(BOOL, _read(arg), test, negated)
         case ["in", arg, *items]:
             return InList(BOOL, _read(arg), tuple(_read(i) for i in items))
-        case ["op", str(name), *args]:
-            return _read_operator(name, [_read(a) for a in args])
+        case ["op" | "revised op" as kind, str(name), *args]:
+            return _read_operator(name, [_read(a) for a in args], is_revised=kind != "op")
         case ["cast", int(oid), int(typmod), arg]:
             return _read_cast(_read(arg), oid, typmod)
-        case ["fn", str(name), *args]:
-            return _read_function(name, [_read(a) for a in args])
+        case ["fn" | "revised fn" as kind, str(name), *args]:
+            return _read_function(name, [_read(a) for a in args], is_revised=kind != "fn")
         case ["case", otherwise, *arms]:
             parts = [_read(a) for a in arms]
             return Case(parts[1].type, tuple(zip(parts[::2], parts[1::2], strict=True)), _read(otherwise))
@@ -339,16 +345,18 @@ def _read(node: list[Any]) -> Expr:
     raise InternalError(f"unknown filter node {node!r}")
 
 
-def _read_operator(name: str, args: list[Expr]) -> Expr:
+def _read_operator(name: str, args: list[Expr], *, is_revised: bool) -> Expr:
     left, right = (None, args[0].type) if len(args) == 1 else (args[0].type, args[1].type)
     found = builtin.resolve_operator(name, left, right)
+    found = found.revised_form() if is_revised else found
     return Call(
         found.result, name, tuple(args), found.fn, found.source, found.strict, "i", found.needs, operator=True
     )
 
 
-def _read_function(name: str, args: list[Expr]) -> Expr:
+def _read_function(name: str, args: list[Expr], *, is_revised: bool) -> Expr:
     found = builtin.resolve_function(name, [arg.type for arg in args])
+    found = found.revised_form() if is_revised else found
     return Call(found.result, name, tuple(args), found.fn, found.source, found.strict, "i", found.needs)
 
 

@@ -16,10 +16,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
-from txndb.sql.types.datetime.interval import Interval
+from txndb.sql.types.datetime.interval import Interval, infinite_sign
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END
 from txndb.sql.types.datetime.parse import read_time
-from txndb.sql.types.zones import Zone, zone_by_name
+from txndb.sql.types.zones import Zone, zone_in
 
 _WEST_BITS: Final = 18
 _WEST_BIAS: Final = 1 << (_WEST_BITS - 1)
@@ -101,13 +101,19 @@ def round_timetz(value: int, precision: int) -> int:
 # --- arithmetic
 
 
+def _finite_us(span: Interval, action: str) -> int:
+    if infinite_sign(span):
+        raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, f"cannot {action} time")
+    return span.microseconds
+
+
 def add_interval(time_us: int, span: Interval) -> int:
     """Add an interval to a time, wrapping around midnight and ignoring days and months."""
-    return (time_us + span.microseconds) % DAY_US
+    return (time_us + _finite_us(span, "add infinite interval to")) % DAY_US
 
 
 def subtract_interval(time_us: int, span: Interval) -> int:
-    return (time_us - span.microseconds) % DAY_US
+    return (time_us - _finite_us(span, "subtract infinite interval from")) % DAY_US
 
 
 def tz_add_interval(value: int, span: Interval) -> int:
@@ -173,7 +179,7 @@ def of_timetz(value: int) -> int:
 
 
 def of_interval(span: Interval) -> int:
-    return span.microseconds % DAY_US
+    return _finite_us(span, "convert infinite interval to") % DAY_US
 
 
 def to_interval(time_us: int) -> Interval:
@@ -207,7 +213,7 @@ def make_time(hour: int, minute: int, second: float) -> int:
 
 def at_zone(ctx: EvalContext, zone_name: str, value: int) -> int:
     """Convert a TIMETZ to another zone, using that zone's offset today."""
-    return _moved(value, -_offset_today(zone_by_name(zone_name), ctx))
+    return _moved(value, -_offset_today(zone_in(ctx.abbreviation_zone, zone_name), ctx))
 
 
 def at_local(ctx: EvalContext, value: int) -> int:

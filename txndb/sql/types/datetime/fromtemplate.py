@@ -12,7 +12,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
-from txndb.sql.types.zones import Zone, zone_by_name
+from txndb.sql.types.zones import UTC, Zone, own_abbreviations, zone_in
 
 _NUMBERS: Final = {
     **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},
@@ -63,14 +63,15 @@ class TemplateFields:
     """Parses a text according to a template such as 'YYYY-MM-DD', and holds the date and time fields found.
 
     With `exact`, which the JSON path method `.datetime()` uses, the text must match the whole template, including its
-    separators.
+    separators. The abbreviations of the zone `session` take precedence.
     """
 
-    def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
+    def __init__(self, text: str, template: str, *, exact: bool = False, session: Zone = UTC) -> None:
         self.fields: dict[str, int] = {}
         self._text = text
         self._at = 0
         self._exact = exact
+        self._session = session
         self._fixed = exact or template[:2] == "FX"
         self._patterns: set[str] = set()
         self._spare = 0
@@ -149,10 +150,11 @@ class TemplateFields:
         """Read the longest abbreviation of a time zone that the input continues with. Return whether there is one."""
         letters = _LETTERS.match(self._text, self._at)
         word = letters[0].lower() if letters else ""
-        while word and word not in ABBREVIATIONS and word not in CHANGING:
+        own = own_abbreviations(self._session)
+        while word and word not in own and word not in ABBREVIATIONS and word not in CHANGING:
             word = word[:-1]
         if word:
-            self._zone = zone_by_name(word)
+            self._zone = zone_in(self._session, word)
             self._at += len(word)
         return bool(word)
 
@@ -296,7 +298,7 @@ def to_date(text: str, template: str) -> int:
 
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
     """Implement to_timestamp(text, template). A text without an offset is read in the session's zone."""
-    found = TemplateFields(text, template)
+    found = TemplateFields(text, template, session=ctx.abbreviation_zone)
     local = found.days() * DAY_US + found.time_us()
     east = found.offset()
     return calendar.from_zone(local, ctx.zone) if east is None else calendar.checked(local - east * SECOND_US)

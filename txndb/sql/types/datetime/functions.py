@@ -21,7 +21,12 @@ from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END, read_offset
 from txndb.sql.types.numeric.decimals import divide
-from txndb.sql.types.zones import Zone, fixed_zone, zone_by_name
+from txndb.sql.types.zones import (
+    UTC,
+    Zone,
+    fixed_zone,
+    zone_in,
+)
 
 _STAMP: Final = "timestamp without time zone"
 _STAMPTZ: Final = "timestamp with time zone"
@@ -121,10 +126,10 @@ def date_trunc_tz(ctx: EvalContext, field: str, stamp_us: int) -> int:
     return _trunc_in_zone(field, stamp_us, ctx.zone)
 
 
-def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str) -> int:
+def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str, *, session: Zone = UTC) -> int:
     if calendar.is_infinite(stamp_us):
         return stamp_us
-    return _trunc_in_zone(field, stamp_us, zone_by_name(zone_name))
+    return _trunc_in_zone(field, stamp_us, zone_in(session, zone_name))
 
 
 def _trunc_in_zone(field: str, stamp_us: int, zone: Zone) -> int:
@@ -150,6 +155,8 @@ def date_trunc_interval(field: str, span: Interval) -> Interval:
     months = span.months
     days = span.days
     micros = span.microseconds
+    if interval.infinite_sign(span) and unit in _TRUNCATED and unit != "week":
+        return span
     if unit in _FIXED_STEPS:
         return Interval(months, days, 0 if unit == "day" else interval.truncated(micros, _FIXED_STEPS[unit]))
     sizes = {"month": 1, "quarter": 3, "year": 12, "decade": 120, "century": 1200, "millennium": 12_000}
@@ -250,8 +257,17 @@ def extract_date(field: str, days: int) -> Decimal | None:
     return _extract(field, days * DAY_US, "date", 0)
 
 
-def extract_interval(field: str, span: Interval) -> Decimal | None:
+def is_quarter(field: str) -> bool:
+    return _unit(field) == "quarter"
+
+
+def extract_interval(field: str, span: Interval, *, negates_quarters: bool = False) -> Decimal | None:
     unit = _unit(field)
+    if sign := interval.infinite_sign(span):
+        extract_interval(field, Interval())  # This refuses the fields that no interval has.
+        return sign * Decimal("Infinity") if unit in _MONOTONIC or unit in ("day", "hour") else None
+    if negates_quarters and unit == "quarter" and span.months < 0:
+        return Decimal(-(-span.months % 12 // 3 + 1))
     years, months = interval.split(span.months, 12)
     hours, rest = interval.split(span.microseconds, HOUR_US)
     minutes, micros = interval.split(rest, MINUTE_US)
@@ -321,32 +337,34 @@ def part_date(field: str, days: int) -> float | None:
     return _as_float(extract_timestamp(field, calendar.date_to_timestamp(days)))
 
 
-def part_interval(field: str, span: Interval) -> float | None:
-    if _unit(field) == "epoch":
+def part_interval(field: str, span: Interval, *, negates_quarters: bool = False) -> float | None:
+    if _unit(field) == "epoch" and not interval.infinite_sign(span):
         # summed in binary floating point, unlike extract()
         years, months = interval.split(span.months, 12)
         seconds = span.microseconds / 1_000_000.0 + 365.25 * 86_400 * years + 30.0 * 86_400 * months
         return seconds + 86_400.0 * span.days
-    return _as_float(extract_interval(field, span))
+    return _as_float(extract_interval(field, span, negates_quarters=negates_quarters))
 
 
 # --- age, zones, makers
 
 
-def age_timestamptz(ctx: EvalContext, a_us: int, b_us: int) -> Interval:
-    return interval.age(calendar.to_zone(a_us, ctx.zone), calendar.to_zone(b_us, ctx.zone))
+def age_timestamptz(ctx: EvalContext, a_us: int, b_us: int, *, may_be_infinite: bool = False) -> Interval:
+    return interval.age(
+        calendar.to_zone(a_us, ctx.zone), calendar.to_zone(b_us, ctx.zone), may_be_infinite=may_be_infinite
+    )
 
 
 def _today(ctx: EvalContext) -> int:
     return calendar.to_zone(ctx.now_us(), ctx.zone) // DAY_US * DAY_US
 
 
-def age_until_today(ctx: EvalContext, stamp_us: int) -> Interval:
-    return interval.age(_today(ctx), stamp_us)
+def age_until_today(ctx: EvalContext, stamp_us: int, *, may_be_infinite: bool = False) -> Interval:
+    return interval.age(_today(ctx), stamp_us, may_be_infinite=may_be_infinite)
 
 
-def age_tz_until_today(ctx: EvalContext, stamp_us: int) -> Interval:
-    return interval.age(_today(ctx), calendar.to_zone(stamp_us, ctx.zone))
+def age_tz_until_today(ctx: EvalContext, stamp_us: int, *, may_be_infinite: bool = False) -> Interval:
+    return interval.age(_today(ctx), calendar.to_zone(stamp_us, ctx.zone), may_be_infinite=may_be_infinite)
 
 
 def _interval_zone(span: Interval) -> Zone:
@@ -358,16 +376,18 @@ def _interval_zone(span: Interval) -> Zone:
     return fixed_zone(span.microseconds // SECOND_US)
 
 
-def timestamptz_at_zone(zone: str, stamp_us: int) -> int:
+def timestamptz_at_zone(zone: str, stamp_us: int, *, session: Zone = UTC) -> int:
     """Implement `timestamptz AT TIME ZONE zone`: return the wall-clock time in that zone at the given instant."""
     if calendar.is_infinite(stamp_us):
         return stamp_us
-    return calendar.checked(calendar.to_zone(stamp_us, zone_by_name(zone)))
+    return calendar.checked(calendar.to_zone(stamp_us, zone_in(session, zone)))
 
 
-def timestamp_at_zone(zone: str, local_us: int) -> int:
+def timestamp_at_zone(zone: str, local_us: int, *, session: Zone = UTC) -> int:
     """Implement `timestamp AT TIME ZONE zone`: return the instant at which clocks in that zone show the given time."""
-    return local_us if calendar.is_infinite(local_us) else calendar.from_zone(local_us, zone_by_name(zone))
+    return (
+        local_us if calendar.is_infinite(local_us) else calendar.from_zone(local_us, zone_in(session, zone))
+    )
 
 
 def timestamptz_at_offset(span: Interval, stamp_us: int) -> int:
@@ -380,12 +400,12 @@ def timestamp_at_offset(span: Interval, local_us: int) -> int:
     return local_us if calendar.is_infinite(local_us) else calendar.from_zone(local_us, _interval_zone(span))
 
 
-def add_in_zone(stamp_us: int, span: Interval, zone_name: str) -> int:
-    return interval.add_to_timestamptz(stamp_us, span, zone_by_name(zone_name))
+def add_in_zone(stamp_us: int, span: Interval, zone_name: str, *, session: Zone = UTC) -> int:
+    return interval.add_to_timestamptz(stamp_us, span, zone_in(session, zone_name))
 
 
-def subtract_in_zone(stamp_us: int, span: Interval, zone_name: str) -> int:
-    return add_in_zone(stamp_us, interval.negate(span), zone_name)
+def subtract_in_zone(stamp_us: int, span: Interval, zone_name: str, *, session: Zone = UTC) -> int:
+    return add_in_zone(stamp_us, interval.negate(span), zone_name, session=session)
 
 
 def make_date(year: int, month: int, day: int) -> int:
@@ -401,7 +421,8 @@ def make_date(year: int, month: int, day: int) -> int:
 
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, second: float) -> int:
     days = make_date(year, month, day)
-    if not (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60):
+    is_end_of_day = (hour, minute, second) == (24, 0, 0)
+    if not (is_end_of_day or (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60)):
         raise sql_error(
             SqlState.DATETIME_FIELD_OVERFLOW,
             f"time field value out of range: {hour}:{minute:02d}:{second:02g}",
@@ -417,14 +438,22 @@ def make_timestamptz(
 
 
 def make_timestamptz_in(
-    year: int, month: int, day: int, hour: int, minute: int, second: float, zone_name: str
+    year: int,
+    month: int,
+    day: int,
+    hour: int,
+    minute: int,
+    second: float,
+    zone_name: str,
+    *,
+    session: Zone = UTC,
 ) -> int:
     """Implement `make_timestamptz(…, zone)`."""
     local = make_timestamp(year, month, day, hour, minute, second)
     east = read_offset(zone_name)  # unlike in AT TIME ZONE, a bare number is east
     if east == OFFSET_SECONDS_END or zone_name[:1].isdigit():
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid numeric time zone "{zone_name}"')
-    return calendar.from_zone(local, zone_by_name(zone_name) if east is None else fixed_zone(east))
+    return calendar.from_zone(local, zone_in(session, zone_name) if east is None else fixed_zone(east))
 
 
 def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[..., bool | None]:
@@ -512,6 +541,10 @@ def date_bin(stride: Interval, stamp_us: int, origin_us: int) -> int:
         return stamp_us
     if calendar.is_infinite(origin_us):
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "origin out of range")
+    if interval.infinite_sign(stride):
+        raise sql_error(
+            SqlState.DATETIME_FIELD_OVERFLOW, "timestamps cannot be binned into infinite intervals"
+        )
     if stride.months:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED,

@@ -5,17 +5,21 @@ Invariants:
    compare equal: ordering, equality and grouping use `sort_key`, which counts 30 days to a month and 24 hours to a day.
 2. A fraction is carried into the next smaller unit, never a larger one: half a month is 15 days, and half a day is 12
    hours.
+3. The two infinite intervals have more months than any finite one. They therefore need no format of their own in rows
+   and keys, and sort correctly.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from decimal import ROUND_HALF_EVEN, Decimal
 from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
@@ -29,6 +33,47 @@ _INT64_MIN: Final = -(2**63)
 _INT64_MAX: Final = 2**63 - 1
 _MICROSECONDS_END: Final = 2.0**63
 """The least float that is too large for an interval's microseconds."""
+_INFINITE_MONTHS: Final = 2**40
+INFINITY: Final = Interval(_INFINITE_MONTHS)
+MINUS_INFINITY: Final = Interval(-_INFINITE_MONTHS)
+_INFINITIES: Final = {"infinity": INFINITY, "+infinity": INFINITY, "-infinity": MINUS_INFINITY}
+BINARY_FORMS: Final = {
+    INFINITY: Interval(_INT32_MAX, _INT32_MAX, _INT64_MAX),
+    MINUS_INFINITY: Interval(_INT32_MIN, _INT32_MIN, _INT64_MIN),
+}
+"""The fields that stand for the infinite intervals in PostgreSQL's binary format."""
+
+
+def infinite_sign(value: Interval) -> int:
+    """Return 1 for infinity, -1 for minus infinity, and 0 for a finite interval."""
+    return (value.months == _INFINITE_MONTHS) - (value.months == -_INFINITE_MONTHS)
+
+
+def _infinite_stamp_sign(stamp_us: int) -> int:
+    return (stamp_us == calendar.INFINITY) - (stamp_us == calendar.MINUS_INFINITY)
+
+
+def _infinity(sign: float) -> Interval:
+    """Return the infinite interval with the sign of a number. Raise 22008 for zero and NaN."""
+    if sign == 0 or math.isnan(sign):
+        out_of_range()
+    return INFINITY if sign > 0 else MINUS_INFINITY
+
+
+def checked_input(value: Interval, ctx: EvalContext) -> Interval:
+    """Return an interval that was read, unless it is infinite and the context does not allow that."""
+    if not infinite_sign(value) or ctx.semantics.reads_infinite_intervals:
+        return value
+    if ctx.semantics.is_infinite_interval_invalid:
+        raise sql_error(
+            SqlState.INVALID_DATETIME_FORMAT,
+            f'invalid input syntax for type interval: "{format_interval(value)}"',
+            hint="An immutable function can read it only in a database with FUNCTION_VERSION 18.",
+        )
+    raise FeatureNotSupportedError(
+        "infinite intervals cannot be used before all members of the cluster run this release",
+        hint="See txndb_cluster_version in /metrics.",
+    )
 
 
 def out_of_range() -> NoReturn:
@@ -92,7 +137,7 @@ _TOKEN: Final = re.compile(
 )
 _CHARACTERS_MAX: Final = 256
 """The length limit of an interval literal. It is the size of PostgreSQL's buffer (src/backend/utils/adt/datetime.c)."""
-_ISO_PART: Final = re.compile(rf"({_NUMBER})([YMWDHS])", re.ASCII)
+_ISO_PART: Final = re.compile(rf"({_NUMBER}(?:E[+-]?[0-9]{{1,3}})?)([YMWDHS])", re.ASCII)
 
 # bit positions of the fields in an INTERVAL's typmod (PostgreSQL's INTERVAL_MASK) and the unit each means
 _FIELD_BITS: Final = (("second", 12), ("minute", 11), ("hour", 10), ("day", 3), ("month", 1), ("year", 2))
@@ -181,6 +226,8 @@ def parse_interval(text: str, typmod: int = -1) -> Interval:
     try:
         if len(body) > _CHARACTERS_MAX:
             raise ValueError(text)
+        if infinite := _INFINITIES.get(body.lower().lstrip("@ ").replace("- ", "-").replace("+ ", "+")):
+            return infinite
         parts = _parse_iso(body) if body[:1] in ("P", "p") else _parse_words(body, typmod)
     except (KeyError, ValueError):
         raise sql_error(
@@ -297,7 +344,7 @@ def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
 
     For example, INTERVAL HOUR turns '1 day 02:30:00' into '1 day 02:00:00'.
     """
-    if typmod < 0:
+    if typmod < 0 or infinite_sign(value):
         return value
     mask = typmod >> 16 & _FULL_RANGE
     precision = typmod & 0xFFFF
@@ -321,6 +368,8 @@ def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
 
 def format_interval(value: Interval) -> str:
     """IntervalStyle postgres: '1 year 2 mons 3 days 04:05:06.7'."""
+    if sign := infinite_sign(value):
+        return "infinity" if sign > 0 else "-infinity"
     years, months = split(value.months, YEAR_MONTHS)
     parts: list[str] = []
     negative_before = False
@@ -337,14 +386,20 @@ def format_interval(value: Interval) -> str:
 
 
 def add(a: Interval, b: Interval) -> Interval:
+    if abs(a.months) + abs(b.months) >= _INFINITE_MONTHS:
+        return _infinity(infinite_sign(a) + infinite_sign(b))
     return make(a.months + b.months, a.days + b.days, a.microseconds + b.microseconds)
 
 
 def subtract(a: Interval, b: Interval) -> Interval:
+    if abs(a.months) + abs(b.months) >= _INFINITE_MONTHS:
+        return _infinity(infinite_sign(a) - infinite_sign(b))
     return make(a.months - b.months, a.days - b.days, a.microseconds - b.microseconds)
 
 
 def negate(value: Interval) -> Interval:
+    if sign := infinite_sign(value):
+        return _infinity(-sign)
     return make(-value.months, -value.days, -value.microseconds)
 
 
@@ -367,8 +422,10 @@ def whole_microseconds(seconds: float) -> int:
     return round(micros)
 
 
-def scale(value: Interval, factor: float) -> Interval:
+def scale(value: Interval, factor: float, *, may_be_infinite: bool = False) -> Interval:
     """Implement `interval * float8`. Fractions of months and days carry over to the smaller units."""
+    if infinite_sign(value) or (may_be_infinite and math.isinf(factor)):
+        return _infinity(sort_key(value) * factor)
     return _cascaded(value.months * factor, value.days * factor, value.microseconds * factor)
 
 
@@ -376,6 +433,8 @@ def divide(value: Interval, divisor: float) -> Interval:
     """Implement `interval / float8`. Raise 22012 if the divisor is zero."""
     if divisor == 0:
         raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")
+    if sign := infinite_sign(value):
+        return _infinity(sign / divisor)
     return _cascaded(value.months / divisor, value.days / divisor, value.microseconds / divisor)
 
 
@@ -405,11 +464,19 @@ def _cleaned(value: float) -> float:
 
 def add_to_timestamp(stamp_us: int, span: Interval) -> int:
     """timestamp + interval: months first (the day clamped to the month's end), then days, then the time."""
+    if span.months and (sign := infinite_sign(span)):
+        return _moved_infinitely(stamp_us, sign)
     if calendar.is_infinite(stamp_us):
         return stamp_us
     if span.months:
         stamp_us = _add_months(stamp_us, span.months)
     return calendar.checked(stamp_us + span.days * DAY_US + span.microseconds)
+
+
+def _moved_infinitely(stamp_us: int, sign: int) -> int:
+    if _infinite_stamp_sign(stamp_us) == -sign:
+        calendar.out_of_range()
+    return calendar.INFINITY if sign > 0 else calendar.MINUS_INFINITY
 
 
 def _add_months(stamp_us: int, months: int) -> int:
@@ -427,6 +494,8 @@ def add_to_timestamptz(stamp_us: int, span: Interval, zone: Zone) -> int:
     Months and days are added to the wall-clock time in `zone`, so adding a day across a daylight saving change keeps
     the time of day. The microseconds are then added as elapsed time.
     """
+    if span.months and (sign := infinite_sign(span)):
+        return _moved_infinitely(stamp_us, sign)
     if calendar.is_infinite(stamp_us):
         return stamp_us
     if span.months or span.days:
@@ -436,9 +505,11 @@ def add_to_timestamptz(stamp_us: int, span: Interval, zone: Zone) -> int:
     return calendar.checked(stamp_us + span.microseconds)
 
 
-def between(a_us: int, b_us: int) -> Interval:
+def between(a_us: int, b_us: int, *, may_be_infinite: bool = False) -> Interval:
     """Implement `timestamp - timestamp`. The result has whole days and a remaining time."""
     if calendar.is_infinite(a_us) or calendar.is_infinite(b_us):
+        if may_be_infinite:
+            return _infinity(_infinite_stamp_sign(a_us) - _infinite_stamp_sign(b_us))
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "cannot subtract infinite timestamps")
     return justify_hours(Interval(0, 0, a_us - b_us))
 
@@ -466,18 +537,24 @@ def _same_sign(large: int, small: int, unit: int) -> tuple[int, int]:
 
 def justify_hours(value: Interval) -> Interval:
     """Convert whole 24-hour spans to days, and give the days and the time the same sign."""
+    if infinite_sign(value):
+        return value
     days, micros = _carried(value.days, value.microseconds, DAY_US)
     return make(value.months, days, micros)
 
 
 def justify_days(value: Interval) -> Interval:
     """Convert whole 30-day spans to months, and give the months and the days the same sign."""
+    if infinite_sign(value):
+        return value
     months, days = _carried(value.months, value.days, MONTH_DAYS)
     return make(months, days, value.microseconds)
 
 
 def justify_interval(value: Interval) -> Interval:
     """Apply both `justify_hours` and `justify_days`, with one sign for all three parts."""
+    if infinite_sign(value):
+        return value
     step = justify_days(justify_hours(justify_days(value) if value.days * value.microseconds > 0 else value))
     months = step.months
     days = step.days
@@ -492,9 +569,11 @@ def justify_interval(value: Interval) -> Interval:
     return make(months, days, micros)
 
 
-def age(a_us: int, b_us: int) -> Interval:
+def age(a_us: int, b_us: int, *, may_be_infinite: bool = False) -> Interval:
     """age(a, b): the difference in calendar years, months, days and time of two wall-clock values."""
     if calendar.is_infinite(a_us) or calendar.is_infinite(b_us):
+        if may_be_infinite:
+            return _infinity(_infinite_stamp_sign(a_us) - _infinite_stamp_sign(b_us))
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp out of range")
     if a_us < b_us:
         return negate(age(b_us, a_us))

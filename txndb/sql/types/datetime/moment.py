@@ -15,7 +15,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
-from txndb.sql.types.zones import Zone, find_zone
+from txndb.sql.types.zones import UTC, Zone, find_zone, own_abbreviations
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
@@ -71,10 +71,10 @@ class ParsedDateTime:
     """Parses a date or time literal in any format that PostgreSQL accepts, and holds its date, time of day and zone.
 
     `what` is the type's name for error messages, and `order` is DateStyle's field order, such as "MDY". `clock` is set
-    for TIME and TIMETZ literals, in which the date may be missing.
+    for TIME and TIMETZ literals, in which the date may be missing. The abbreviations of `session` take precedence.
     """
 
-    def __init__(self, text: str, what: str, order: str, *, clock: bool = False) -> None:
+    def __init__(self, text: str, what: str, order: str, *, clock: bool = False, session: Zone = UTC) -> None:
         self.days: int | None = None
         self.time_us: int | None = None
         self.zone: int | Zone | None = None
@@ -87,6 +87,8 @@ class ParsedDateTime:
         self._what = what
         self._order = order
         self._clock = clock
+        self._session = session
+        self._is_summer = False
         self._date: dict[str, str] = {}
         self._month_named = False
         self._era = self._half_day = ""
@@ -237,10 +239,15 @@ class ParsedDateTime:
         elif word == "allballs":
             self._set_time(0, 0, 0, "")
             self._set_zone(0)
+        elif word == "dst" and not self._is_summer:
+            self._is_summer = True
         elif not _NOISE.fullmatch(word):
-            self._set_zone(find_zone(token))
+            self._set_zone(own_abbreviations(self._session).get(word) or find_zone(token))
 
     def _finish(self) -> None:
+        if self._is_summer:
+            east = self.zone.fixed if isinstance(self.zone, Zone) else self.zone
+            self.zone = self.bad() if east is None else east + 3600
         if self._half_day:
             hour, rest = divmod(self.time_us or 0, HOUR_US)
             if hour > 12:

@@ -12,7 +12,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
 from txndb.sql.types.zonenames import CHANGING
-from txndb.sql.types.zones import Zone
+from txndb.sql.types.zones import Zone, own_abbreviations
 
 _ISO_DATE: Final = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})\Z", re.ASCII)
 _ISO_STAMP: Final = re.compile(
@@ -43,7 +43,7 @@ def parse_date(text: str, ctx: EvalContext) -> int:
         day = int(match[3])
         if year and 1 <= month <= 12 and 1 <= day <= calendar.month_days(year, month):
             return calendar.days_of(year, month, day)
-    moment = ParsedDateTime(text, "date", ctx.styles.order)
+    moment = ParsedDateTime(text, "date", ctx.styles.order, session=ctx.abbreviation_zone)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_DAYS
     if moment.special:
@@ -82,7 +82,7 @@ def parse_timestamp(text: str, ctx: EvalContext) -> int:
     match = _ISO_STAMP.match(text)
     if match is not None and (local := _iso_fields(match)) is not None:
         return local
-    moment = ParsedDateTime(text, "timestamp", ctx.styles.order)
+    moment = ParsedDateTime(text, "timestamp", ctx.styles.order, session=ctx.abbreviation_zone)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special:
@@ -99,7 +99,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
             offset = int(match[10]) * 3600 + int(match[11] or 0) * 60
             return local + (offset if match[9] == "-" else -offset) * SECOND_US
         return local if match[8] else local - ctx.zone.offset_of_local(local) * SECOND_US
-    moment = ParsedDateTime(text, "timestamp with time zone", ctx.styles.order)
+    moment = ParsedDateTime(text, "timestamp with time zone", ctx.styles.order, session=ctx.abbreviation_zone)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special == "now":
@@ -117,7 +117,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
 
 def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
     """Parse a TIME or TIMETZ literal into the time of day and the offset in seconds east, which is None if absent."""
-    moment = ParsedDateTime(text, what, ctx.styles.order, clock=True)
+    moment = ParsedDateTime(text, what, ctx.styles.order, session=ctx.abbreviation_zone, clock=True)
     if moment.special == "now":
         return _special_local("now", ctx) % DAY_US, None
     if moment.special or moment.time_us is None:
@@ -125,7 +125,8 @@ def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
     if not isinstance(moment.zone, Zone):
         return moment.time_us, moment.zone
     if moment.zone.fixed is None and moment.days is None:
-        if moment.zone.name.lower() in CHANGING:
+        name = moment.zone.name.lower()
+        if name in CHANGING or name in own_abbreviations(ctx.abbreviation_zone):
             return moment.time_us, moment.zone.offset_at(ctx.now_us())
         moment.bad()  # the zone's offset depends on the date
     local = (moment.days or 0) * DAY_US + moment.time_us

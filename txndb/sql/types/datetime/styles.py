@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.sql.types.context import Styles
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, HOUR_US, MINUTE_US, MONTH_NAMES, SECOND_US
-from txndb.sql.types.datetime.interval import Interval, split
+from txndb.sql.types.datetime.interval import Interval, format_interval, infinite_sign, split
 from txndb.sql.types.zones import Zone
 
 
@@ -45,6 +45,8 @@ def _counts(value: Interval) -> list[str]:
 
 def iso_interval(value: Interval) -> str:
     """Format an interval in the style iso_8601, as in P1Y2M3DT4H5M6.7S."""
+    if infinite_sign(value):
+        return format_interval(value)
     parts = [count and count + unit for count, unit in zip(_counts(value), "YMDHMS", strict=True)]
     date = "".join(parts[:3])
     time = "".join(parts[3:])
@@ -53,6 +55,8 @@ def iso_interval(value: Interval) -> str:
 
 def verbose_interval(value: Interval) -> str:
     """Format an interval in the style postgres_verbose, as in `@ 1 year 2 mons -3 days ago`."""
+    if infinite_sign(value):
+        return format_interval(value)
     ago = (value.months or value.days or value.microseconds) < 0
     if ago:
         value = Interval(-value.months, -value.days, -value.microseconds)

@@ -16,7 +16,7 @@ from txndb.sql.large_values import text_cache
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
-from txndb.sql.types.datetime.interval import Interval, split
+from txndb.sql.types.datetime.interval import Interval, infinite_sign, split
 from txndb.sql.types.numeric.templates import ordinal
 from txndb.sql.types.zones import Zone
 
@@ -255,7 +255,7 @@ def time_of_day(ctx: EvalContext) -> str | None:
 
 def interval_to_char(span: Interval, template: str) -> str | None:
     """Implement `to_char(interval, text)`. Fields are not normalized, so HH24 shows 30 for an interval of 30 hours."""
-    if not template:
+    if not template or infinite_sign(span):
         return None
     return "".join(
         _interval_text(piece, span) if piece.field else piece.text for piece in pieces_of(template)

@@ -55,10 +55,13 @@ class _Place(NamedTuple):
 class _Run:
     """The state of one evaluation of a path: the mode, the value of `$`, and the variables."""
 
-    def __init__(self, mode: str, root: Any, variables: Any, ctx: EvalContext | None) -> None:
+    def __init__(
+        self, mode: str, root: Any, variables: Any, ctx: EvalContext | None, *, reads_zone_names: bool
+    ) -> None:
         if type(variables) is not dict:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, '"vars" argument is not an object')
         self.ctx = ctx
+        self.reads_zone_names = reads_zone_names
         self.objects: dict[int, tuple[int, Any]] = {}
         """Maps the `id()` of each object that `.keyvalue()` has expanded to the number in its "id" field, and the
         object.
@@ -238,7 +241,9 @@ class _Run:
                     SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION,
                     f"jsonpath item method .{name}() can only be applied to a string",
                 )
-            yield pathtimes.apply_method(name, value, step[2], self.ctx)
+            yield pathtimes.apply_method(
+                name, value, step[2], self.ctx, reads_zone_names=self.reads_zone_names
+            )
         else:
             if kind != "number":
                 message = f"jsonpath item method .{name}() can only be applied to a numeric value"
@@ -416,6 +421,7 @@ def _run(
     silent: bool = False,
     *,
     ctx: EvalContext | None,
+    reads_zone_names: bool,
     any_: bool = False,
 ) -> tuple[list[Any], bool]:
     """Evaluate a JSON path. Return the items found, and whether evaluation stopped at an error that `silent`
@@ -424,7 +430,7 @@ def _run(
     `any_` means that the caller only asks whether an item exists, so lax mode stops at the first one.
     """
     mode, tree = parse(path)
-    run = _Run(mode, load(value), load(variables), ctx)
+    run = _Run(mode, load(value), load(variables), ctx, reads_zone_names=reads_zone_names)
     found = []
     progress = Progress()
     try:
@@ -443,37 +449,47 @@ def items_of(
 ) -> list[Any]:
     """Evaluate a JSON path over loaded values for SQL/JSON. With `only_any`, lax mode stops at the first item."""
     mode, tree = parse(path)
-    run = _Run(mode, root, variables, ctx)
+    run = _Run(
+        mode, root, variables, ctx, reads_zone_names=ctx.semantics.postgres.reads_zone_names_in_json_paths
+    )
     return _collected((run.witnesses if only_any else run.values)(tree, root))
 
 
-def query_array(*args: Datum, ctx: EvalContext | None = None) -> str:
+def query_array(*args: Datum, ctx: EvalContext | None = None, reads_zone_names: bool = False) -> str:
     """Implement `jsonb_path_query_array`."""
-    return dump(_run(*args, ctx=ctx)[0])
+    return dump(_run(*args, ctx=ctx, reads_zone_names=reads_zone_names)[0])
 
 
-def query_first(*args: Datum, ctx: EvalContext | None = None) -> str | None:
+def query_first(*args: Datum, ctx: EvalContext | None = None, reads_zone_names: bool = False) -> str | None:
     """Implement `jsonb_path_query_first`."""
-    found, _ = _run(*args, ctx=ctx)
+    found, _ = _run(*args, ctx=ctx, reads_zone_names=reads_zone_names)
     return dump(found[0]) if found else None
 
 
-def query_rows(*args: Datum, ctx: EvalContext | None = None) -> Iterator[tuple[str]]:
+def query_rows(
+    *args: Datum, ctx: EvalContext | None = None, reads_zone_names: bool = False
+) -> Iterator[tuple[str]]:
     """Implement `jsonb_path_query`."""
-    return ((dump(found),) for found in _run(*args, ctx=ctx)[0])
+    return ((dump(found),) for found in _run(*args, ctx=ctx, reads_zone_names=reads_zone_names)[0])
 
 
-def exists(*args: Datum, ctx: EvalContext | None = None) -> bool | None:
+def exists(*args: Datum, ctx: EvalContext | None = None, reads_zone_names: bool = False) -> bool | None:
     """Implement `jsonb_path_exists` and `@?`."""
-    found, failed = _run(*args, ctx=ctx, any_=True)
+    found, failed = _run(*args, ctx=ctx, reads_zone_names=reads_zone_names, any_=True)
     return None if failed else bool(found)
 
 
 def match(
-    value: str, path: str, variables: str = "{}", silent: bool = False, *, ctx: EvalContext | None = None
+    value: str,
+    path: str,
+    variables: str = "{}",
+    silent: bool = False,
+    *,
+    ctx: EvalContext | None = None,
+    reads_zone_names: bool = False,
 ) -> bool | None:
     """Implement `jsonb_path_match` and `@@`."""
-    found, _ = _run(value, path, variables, silent, ctx=ctx)
+    found, _ = _run(value, path, variables, silent, ctx=ctx, reads_zone_names=reads_zone_names)
     only: object = found[0] if len(found) == 1 else found
     if only is None or isinstance(only, bool):
         return only

@@ -14,15 +14,11 @@ from txndb.sql.types.datetime.fromtemplate import TemplateFields
 from txndb.sql.types.zones import Zone
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
-_ISO: Final = (
-    "YYYY-MM-DD",
-    *(
-        f"{date}HH24:MI:SS{fraction}{zone}"
-        for date in ('YYYY-MM-DD"T"', "YYYY-MM-DD ", "")
-        for fraction in ("", ".US")
-        for zone in ("", "TZH", "TZH:TZM")
-    ),
+_TIMES: Final = tuple(
+    f"{date}HH24:MI:SS{fraction}" for date in ('YYYY-MM-DD"T"', "YYYY-MM-DD ", "") for fraction in ("", ".US")
 )
+_ISO: Final = ("YYYY-MM-DD", *(time + zone for time in _TIMES for zone in ("", "TZH", "TZH:TZM")))
+_ISO_WITH_ZONE_NAME: Final = tuple(f"{time}TZ" for time in _TIMES)
 
 
 class PathDateTime(NamedTuple):
@@ -64,10 +60,10 @@ class PathDateTime(NamedTuple):
         return f"{date}{date and time and 'T'}{time}{zone} {era}".rstrip()
 
 
-def read(text: str, template: str | None) -> PathDateTime:
+def read(text: str, template: str | None, *, reads_zone_names: bool = False) -> PathDateTime:
     """Parse a string by the template, or as ISO 8601 without one."""
     if template is None:
-        for usual in _ISO:
+        for usual in _ISO_WITH_ZONE_NAME if reads_zone_names and text.rstrip()[-1:].isalpha() else _ISO:
             with suppress(SqlError):
                 return read(text, usual)
         hint = "Use a datetime template argument to specify the input data format."
@@ -112,11 +108,18 @@ def _session_zone(ctx: EvalContext | None, source: str, target: str) -> Zone:
     return ctx.zone
 
 
-def apply_method(method: str, text: str, arguments: tuple[Any, ...], ctx: EvalContext | None) -> PathDateTime:
+def apply_method(
+    method: str,
+    text: str,
+    arguments: tuple[Any, ...],
+    ctx: EvalContext | None,
+    *,
+    reads_zone_names: bool = False,
+) -> PathDateTime:
     """Implement `.datetime()`, `.date()`, `.time()`, `.time_tz()`, `.timestamp()` and `.timestamp_tz()`."""
     if method == "datetime":
-        return read(text, arguments[0] if arguments else None)
-    given = read(text, None)
+        return read(text, arguments[0] if arguments else None, reads_zone_names=reads_zone_names)
+    given = read(text, None, reads_zone_names=reads_zone_names)
     days, time_us, east = given
     is_time = method in ("time", "time_tz")
     is_zoned = method.endswith("_tz")

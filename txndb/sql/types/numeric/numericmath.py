@@ -168,7 +168,8 @@ def log(base: Decimal, value: Decimal) -> Decimal:
     return decimals.round_to(context.divide(longmath.ln(value, context), divisor), scale)
 
 
-def power(base: Decimal, exponent: Decimal) -> Decimal:
+def power(base: Decimal, exponent: Decimal, *, keeps_digits: bool = False) -> Decimal:
+    """With `keeps_digits`, the scale depends on the size of the result even if the exponent is an integer."""
     if not (base.is_finite() and exponent.is_finite()):
         return _special_power(base, exponent)
     integral = decimals.is_integral(exponent)
@@ -177,7 +178,7 @@ def power(base: Decimal, exponent: Decimal) -> Decimal:
     if base < 0 and not integral:
         _complex_power()
     if integral and -_INTEGER_EXPONENT_END <= exponent < _INTEGER_EXPONENT_END:
-        return _integer_power(base, int(exponent))
+        return _integer_power(base, exponent, keeps_digits=keeps_digits)
     if not base:
         return decimals.round_to(ZERO, SIGNIFICANT_DIGITS_MIN)
     magnitude = base.copy_abs()
@@ -208,8 +209,23 @@ def _complex_power() -> NoReturn:
     )
 
 
-def _integer_power(base: Decimal, exponent: int) -> Decimal:
-    scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN, scale_of(base))
+def _rough_log10(value: Decimal) -> float:
+    """Estimate a logarithm from four digits of base 10000, as PostgreSQL does. Its rounding affects a power's scale."""
+    shift = (value.adjusted() // 4 - 3) * 4
+    leading = int(_precise(40).scaleb(value.copy_abs(), -shift))
+    while leading % 10_000 == 0:
+        leading //= 10_000
+        shift += 4
+    return math.log10(leading) + shift
+
+
+def _integer_power(base: Decimal, whole: Decimal, *, keeps_digits: bool) -> Decimal:
+    exponent = int(whole)
+    if keeps_digits:
+        rough_weight = int(exponent * _rough_log10(base)) if base else 0
+        scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN - rough_weight, scale_of(base), scale_of(whole))
+    else:
+        scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN, scale_of(base))
     if not base or exponent == 0:
         return decimals.round_to(ONE if exponent == 0 else ZERO, scale)
     first_digits = _precise(10).scaleb(base.copy_abs(), -base.adjusted())

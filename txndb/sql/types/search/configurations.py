@@ -9,6 +9,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.types.search import dictionaries
 from txndb.sql.types.search.dictionaries import DICTIONARIES, LANGUAGES, Dictionary, stem_oid
 
@@ -59,6 +60,13 @@ OLDEST_OIDS: Final = frozenset(
 )
 """The objects that nodes from before `Since.SEARCH_OBJECTS` know."""
 _OIDS: Final = {kind: {name: oid for oid, name in names.items()} for kind, names in NAMES.items()}
+ESTONIAN_OIDS: Final = (stem_oid("estonian"), stem_oid("estonian") + 1)
+"""The objects that PostgreSQL 18 added. Users' objects may have had their names before."""
+
+
+def known_since(oid: int) -> int:
+    """Return the cluster version from which all nodes know an object that is not one of `OLDEST_OIDS`."""
+    return Since.ESTONIAN if oid in ESTONIAN_OIDS else Since.SEARCH_OBJECTS
 
 
 def built_in_oid(kind: str, text: str) -> int | None:
@@ -101,15 +109,16 @@ class SearchObjects:
 
     configurations: Mapping[int, Configuration]
     dictionaries: Mapping[int, Dictionary]
+    has_revised_stems: bool = False
 
     def dictionary(self, oid: int) -> Dictionary:
         if (dictionary := DICTIONARIES.get(oid) or self.dictionaries.get(oid)) is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search dictionary "{oid}" does not exist')
-        return dictionary
+        return dictionary._replace(has_revised_stems=self.has_revised_stems)
 
     def configuration(self, oid: int) -> Configuration:
         if oid in NAMES["regconfig"]:
-            return _built_in_configuration(oid)
+            return _built_in_configuration(oid, has_revised_stems=self.has_revised_stems)
         if oid not in self.configurations:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'text search configuration "{oid}" does not exist')
         return self.configurations[oid]
@@ -122,5 +131,5 @@ BUILT_IN: Final = SearchObjects({}, {})
 
 
 @cache
-def _built_in_configuration(oid: int) -> Configuration:
-    return BUILT_IN.compile(built_in_mappings(oid))
+def _built_in_configuration(oid: int, *, has_revised_stems: bool) -> Configuration:
+    return SearchObjects({}, {}, has_revised_stems).compile(built_in_mappings(oid))

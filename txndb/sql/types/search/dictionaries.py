@@ -1,25 +1,20 @@
-"""Text search dictionaries, which reduce a word to its lexeme.
-
-Lexemes are stored, so every node and release must compute the same. Stems therefore come from the pure Python classes
-of Snowball 2.2, the version in PostgreSQL 15, even if a compiled stemmer is installed.
-"""
+"""Text search dictionaries, which reduce a word to its lexeme."""
 
 from __future__ import annotations
 
 from functools import cache
-from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from txndb.errors import sql_error
-from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.search.accents import remove_accents
+from txndb.sql.types.search.stemmers import revised_stem, stem
 
 LANGUAGES: Final = (
     *("arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french", "german"),
     *("greek", "hindi", "hungarian", "indonesian", "irish", "italian", "lithuanian", "nepali", "norwegian"),
     *("portuguese", "romanian", "russian", "serbian", "spanish", "swedish", "tamil", "turkish", "yiddish"),
+    "estonian",
 )
 """The languages with a built-in dictionary and configuration, whose oids follow from this order."""
 STOP_WORD_LISTS: Final = (
@@ -29,7 +24,6 @@ STOP_WORD_LISTS: Final = (
 TEMPLATES: Final = {"simple": 3727, "snowball": 13150, "unaccent": 13575}
 SIMPLE: Final = 3765
 UNACCENT: Final = 13574
-_SNOWBALL_VERSION: Final = "2.2."
 _STEMMED_LENGTH_MAX: Final = 1000
 
 
@@ -41,26 +35,13 @@ def _stop_words() -> dict[str, frozenset[str]]:
     return {language: frozenset(words.split()) for language, words in lists.items()}
 
 
-@cache
-def _stemmer_class(language: str) -> Any:
-    if language != "english":  # Earlier releases stem English with any version.
-        from importlib.metadata import version
-
-        if not (installed := version("snowballstemmer")).startswith(_SNOWBALL_VERSION):
-            raise sql_error(
-                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                f"this node has snowballstemmer {installed}, whose stems may differ from the stored ones",
-                hint=f"Install snowballstemmer {_SNOWBALL_VERSION}0.",
-            )
-    return getattr(import_module(f"snowballstemmer.{language}_stemmer"), f"{language.capitalize()}Stemmer")
-
-
 class Dictionary(NamedTuple):
     template: str
     language: str = ""
     stop_words: str = ""
     accepts: bool = True
     """For the template `simple`, whether it recognizes the words that are not stop words."""
+    has_revised_stems: bool = False
 
     def lexize(self, word: str) -> str | None:
         """Return a word's lexeme, "" for a stop word, or None if the dictionary does not recognize the word."""
@@ -74,7 +55,7 @@ class Dictionary(NamedTuple):
             return word if self.accepts else None
         if len(word) > _STEMMED_LENGTH_MAX:
             return word
-        return str(_stemmer_class(self.language)().stemWord(word)) or word
+        return (revised_stem if self.has_revised_stems else stem)(self.language, word) or word
 
 
 def stem_oid(language: str) -> int:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from itertools import combinations, pairwise, product
+from itertools import chain, combinations, pairwise, product
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
@@ -93,6 +93,35 @@ def meets(vector: Vector, query: Query) -> bool:
         case Joined("|", left, right):
             return meets(vector, left) or meets(vector, right)
     return query is not None and bool(_ends(vector, query))
+
+
+Term = tuple[list[int], int]
+"""The sorted positions at which the matches of a word or a phrase end, and the distance back to their starts."""
+
+
+def required_terms(vector: Vector, query: Query, step: Callable[[], None]) -> list[Term]:
+    """Return terms of which a passage must contain one match each, in order to meet a query. Negations give none.
+
+    The number of terms can grow exponentially with the query, so `step` is called for each unit of work.
+    """
+    step()
+    if not meets(vector, query):
+        return []
+    if isinstance(query, Joined) and query.sign == "!":
+        return []
+    if not (isinstance(query, Joined) and query.sign in "&|"):
+        ends = _ends(vector, query)
+        return [] if ends is None or ends.others else [(sorted(ends.positions), ends.width)]
+    left = required_terms(vector, query.left, step)
+    right = required_terms(vector, query.right, step)
+    if query.sign == "&" or not (left and right):
+        return left + right
+    alternatives = []
+    for (left_ends, left_width), (right_ends, right_width) in product(left, right):
+        for _ in chain(left_ends, right_ends):
+            step()
+        alternatives.append((sorted(left_ends + right_ends), max(left_width, right_width)))
+    return alternatives
 
 
 @text_cache(16)

@@ -1,0 +1,83 @@
+"""Chooses between the results of PostgreSQL 15 and 18, for the built-ins whose results differ (`Revision`).
+
+Invariants:
+1. A statement follows its session's mode. A stored definition follows the option FUNCTION_VERSION of its database, and
+   so computes the same value in every session.
+2. The body of an immutable routine, or of one that a stored definition calls, counts as a stored definition.
+3. A call whose value may differ from that of the same call in a stored definition has `Call.is_unlike_stored`. It then
+   matches no index expression and no partition key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.functions.definition import Function, Implementation, RevisionScope
+from txndb.sql.plan.expr import Const, Expr, Untyped
+from txndb.sql.types.casts import Cast
+from txndb.sql.types.context import EvalContext, Semantics, call_as_stored
+from txndb.sql.types.core import INTERVAL, SqlType, element_of
+from txndb.sql.types.postgres_versions import BY_MAJOR, PostgresVersion
+from txndb.sql.types.textio import text_parser
+
+
+def stored_version(st: BindContext) -> PostgresVersion:
+    """Return the version whose results the stored definitions of the current database have."""
+    return BY_MAJOR[st.catalog.database_versions(st.info.database_id).function_version]
+
+
+def revised(st: BindContext, function: Function, args: Sequence[Expr]) -> tuple[Function, bool]:
+    """Return the form of a built-in that a call must use, and the call's `is_unlike_stored`."""
+    revision = function.revision
+    if revision is None:
+        return function, False
+    decisive = args[revision.argument]
+    if revision.concerns and isinstance(decisive, Const) and not revision.concerns(decisive.value or ""):
+        return function, False
+    semantics = st.context.semantics
+    match revision.scope:
+        case RevisionScope.RESULTS:
+            is_revised_if_stored = revision.is_in(stored_version(st))
+        case RevisionScope.ERRORS:
+            is_revised_if_stored = semantics.is_upgraded
+        case RevisionScope.SESSION:
+            is_revised_if_stored = False
+    if st.binds_definition or (semantics.is_stored and revision.scope is RevisionScope.SESSION):
+        is_revised = is_revised_if_stored
+    else:
+        is_revised = revision.is_in(semantics.postgres)
+    is_unlike_stored = is_revised != is_revised_if_stored and revision.scope is not RevisionScope.ERRORS
+    return (function.revised_form() if is_revised else function), is_unlike_stored
+
+
+def with_bound_semantics(st: BindContext, fn: Implementation) -> Implementation:
+    """Adapt a function that reads `EvalContext.semantics`, so that a stored definition ignores the session's mode."""
+    return partial(call_as_stored, stored_version(st).major, fn) if st.binds_definition else fn
+
+
+def reads_input_unlike_stored(st: BindContext, target: SqlType) -> bool:
+    """Whether this statement accepts input of a type that is invalid in a stored definition."""
+    if (target.element or target.oid) != INTERVAL.oid or st.binds_definition:
+        return False
+    return not stored_version(st).has_infinite_intervals
+
+
+def revised_input_cast(st: BindContext, text: Expr, target: SqlType, cast: Cast) -> Cast:
+    """Adapt a cast from text to the semantics of the expression that is being bound."""
+    element = element_of(target) or target
+    if element.category in "DRC" and cast.fn and cast.needs and not isinstance(text, Untyped):
+        return replace(cast, fn=with_bound_semantics(st, cast.fn))
+    if element.oid != INTERVAL.oid or cast.fn is None:
+        return cast
+    semantics = st.context.semantics
+    if st.binds_definition:  # It cannot catch the error, so no stored value relies on that.
+        semantics = Semantics(is_upgraded=semantics.is_upgraded)
+    if semantics.reads_infinite_intervals:
+        return cast
+    parse = text_parser(target)
+    context = EvalContext(semantics=semantics)
+    return replace(cast, fn=lambda value: parse(value, context))

@@ -1,0 +1,65 @@
+"""The options FUNCTION_VERSION and STEMMER_VERSION of a database, which say how its stored values are computed.
+
+Indexes, partitions and `tsvector` columns hold such values, so the options change only while there is no table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
+from txndb.sql.catalog.descriptors import DatabaseDesc
+from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.types.postgres_versions import BY_MAJOR, DatabaseVersions, PostgresVersion
+
+VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
+
+
+def default_versions(postgres: PostgresVersion, cluster_version: int) -> DatabaseVersions:
+    """Return the versions of a database that is created in a compatibility mode."""
+    if cluster_version < Since.REVISED_FUNCTIONS:
+        return DatabaseVersions()
+    return DatabaseVersions(function_version=postgres.major, stemmer_version=postgres.major)
+
+
+def new_versions(c: DdlContext, template: DatabaseDesc | None, given: Mapping[str, str]) -> DatabaseVersions:
+    """Return the versions for CREATE DATABASE, from its options, its template and its session's mode."""
+    if template is None or (template.name in BUILT_IN_TEMPLATES and not c.catalog.tables(template.id)):
+        return _with_options(c, default_versions(c.info.postgres, c.kv.version_in_use), given)
+    return changed_versions(c, template, given)
+
+
+def changed_versions(c: DdlContext, database: DatabaseDesc, given: Mapping[str, str]) -> DatabaseVersions:
+    """Return a database's versions with the given options applied, or raise 55000 if its tables forbid that."""
+    versions = _with_options(c, database.versions, given)
+    if versions != database.versions and c.catalog.tables(database.id):
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'the tables of database "{database.name}" need {database.versions}',
+            hint="Restore a dump into a new database, and compute its stored tsvector values again.",
+        )
+    return versions
+
+
+def _with_options(c: DdlContext, versions: DatabaseVersions, given: Mapping[str, str]) -> DatabaseVersions:
+    choices = [str(major) for major in BY_MAJOR]
+    for name in sorted(VERSION_OPTIONS & given.keys()):
+        if given[name] not in choices:
+            raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"{name} must be {' or '.join(choices)}")
+        versions = replace(versions, **{name: int(given[name])})
+    if versions != DatabaseVersions():
+        c.needs(f"databases with {versions}", version=Since.REVISED_FUNCTIONS)
+    return versions
+
+
+def following_mode(c: DdlContext, database: DatabaseDesc, postgres: PostgresVersion) -> DatabaseDesc:
+    """Give a database the versions of the mode that ALTER DATABASE sets for it, unless it has tables."""
+    if c.catalog.tables(database.id):
+        return database
+    return replace(database, versions=default_versions(postgres, c.kv.version_in_use))
