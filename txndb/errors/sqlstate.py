@@ -202,3 +202,4 @@ class SqlState:
 
     INTERNAL_ERROR: Final = "XX000"
     DATA_CORRUPTED: Final = "XX001"
+    INDEX_CORRUPTED: Final = "XX002"

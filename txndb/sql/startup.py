@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
@@ -13,6 +15,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
+from txndb.sql.commands.inspect import check_index
 from txndb.sql.ddl.newer_properties import lost_in_older_dumps
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
@@ -147,6 +150,7 @@ def _new_session(
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
+    session.env.check_index = partial(check_index, context)
     return session
 
 

@@ -381,6 +381,14 @@ class Catalog:
                     return table, index
         return None
 
+    def index_by_id(self, index_id: int) -> tuple[TableDesc, IndexDesc] | None:
+        """Return the index that has this id, with its table."""
+        for table in self._find(index_id):
+            for index in table.named_indexes if isinstance(table, TableDesc) else ():
+                if index.id == index_id:
+                    return table, index
+        return None
+
     def table_with_statistics(self, database_id: int, name: str, schema_id: int) -> TableDesc | None:
         """Return the table that has the statistics object of that name."""
         return next(iter(self._find(statistics_named(database_id, schema_id, name))), None)

@@ -16,6 +16,7 @@ from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy.run import start_copy
 from txndb.sql.commands.ddl import alter, run_ddl_statement, splits
 from txndb.sql.commands.explain import explain_columns, explain_statement
+from txndb.sql.commands.inspect import INSPECT_COLUMNS, inspect
 from txndb.sql.commands.lock import lock_tables
 from txndb.sql.commands.prepare import (
     close,
@@ -123,6 +124,8 @@ class UtilityStatements:
                 return explain_columns(node)
             case BackupStatement():
                 return backup.columns(node)
+            case ast.Inspect():
+                return INSPECT_COLUMNS
             case ShowJobs():
                 return jobs.SHOW_JOBS_COLUMNS
             case ShowSchedules() | CreateSchedule():
@@ -177,6 +180,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.AlterTable: alter,
     ast.Vacuum: vacuum,
     ast.Analyze: vacuum,
+    ast.Inspect: inspect,
     ast.Explain: explain_statement,
     ast.ShowRanges: show_ranges,
     ast.ShowObjects: show_objects,
@@ -221,7 +225,7 @@ _OPEN_TO_ALL_ROLES: set[Handler] = {
     *(*_WITHOUT_EXPRESSIONS, set_constraints),
     *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
-    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, start_copy),
+    *(run_ddl_statement, alter, vacuum, inspect, run_routine, lock_tables, start_copy),
     *(jobs.show_jobs, jobs.control_job),
 }
 """These handlers need no privilege or check privileges themselves. All others are for superusers only."""

@@ -249,7 +249,7 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row, env: EvalContex
     ).restrict_detail_to(codec.table, index.columns)
 
 
-def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
+def deferrable_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
     """Return, for each row, the key by which a deferrable unique constraint detects duplicates.
 
     If NULLs are distinct, a row with a NULL in the indexed columns gets its full index key, which equals no other
@@ -316,7 +316,7 @@ class NewEntries:
                 made += writes
                 if not (index.unique or index.index.deferral) or index.index.operators:
                     continue
-                keys = list(map(_KEY, writes)) if index.unique else _unique_keys(index, held)
+                keys = list(map(_KEY, writes)) if index.unique else deferrable_keys(index, held)
             if (place := self._seen[index.id].add_distinct(keys)) is not None:
                 taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
         if taken:

@@ -20,6 +20,8 @@ from txndb.sql.ddl.not_nulls import set_not_null
 from txndb.sql.ddl.options import with_storage
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
@@ -127,16 +129,20 @@ async def add_exclusion(
 
 async def test_exclusions(c: DdlContext, table: TableDesc, indexes: Iterable[IndexDesc]) -> None:
     """Raise 23P01 if the rows violate an exclusion constraint among `indexes`."""
-    exclusions = [index for index in indexes if index.operators]
-    if not exclusions:
-        return
+    for index in indexes:
+        if index.operators:
+            await _test_exclusion(c, table, index)
+
+
+async def _test_exclusion(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     codec = TableCodec(table)
-    complete = computing_virtual(c, table, exclusions)
-    batches = []
+    exclusion = Exclusion(codec, codec.index_codec(index.id))
+    complete = computing_virtual(c, table, [index])
+    entries: Spool[list[Row]] = Spool(rows_bytes)
 
     async def collect(rows: list[Row]) -> None:
-        batches.append(await complete(rows))
+        entries.append(exclusion.entries_of(await complete(rows)), c.x.budget)
 
     await each_row(c, codec, collect)
-    for index in exclusions:
-        await Exclusion(codec, codec.index_codec(index.id)).check_table(batches, c.x)
+    async for pair in exclusion.conflicts_among(entries, c.x):
+        raise exclusion.violation(pair, c.env)

@@ -7,9 +7,9 @@ sees the other's row. Range values `WITH &&` are sorted, so that each is compare
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, sql_error
@@ -17,9 +17,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql.catalog.descriptors import column_type, table_fields
-from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.sort import Order, Sort
+from txndb.sql.executor.spill.sizes import rows_bytes
+from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
@@ -30,8 +33,19 @@ from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.ordering import group_key
 from txndb.txn.api import Lock, ReadView
 
+ENTRY_WORK: Final = 16
+"""The cost of sorting or comparing one entry, counted in rows of an ordinary operator."""
 Entry = tuple[bool, Row]
 """An index entry: whether it belongs to a newly written row, which has to be checked, and its column values."""
+
+
+class _Spooled(Operator):
+    rows: Spool[Rows]
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for batch in self.rows:
+            yield batch
+            await x.yield_to_loop(ENTRY_WORK * len(batch))
 
 
 class Exclusion:
@@ -90,16 +104,50 @@ class Exclusion:
         for prefix, keys in spans.items():
             await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
 
-    async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
-        """Raise 23P01 if any two rows of the table conflict. The constraint's index need not be readable yet."""
-        spans: dict[bytes, list[Entry]] = {}
-        for rows in batches:
-            await x.yield_to_loop(len(rows))
-            for row in rows:
-                if (prefix := self._span(row)) is not None:
-                    spans.setdefault(prefix, []).append((True, self._index.entry_values(row)))
-        for entries in spans.values():
-            await self._sweep(entries, x)
+    def entries_of(self, rows: Rows) -> Rows:
+        """Return the index entries of those rows that can conflict with others."""
+        return [self._index.entry_values(row) for row in rows if self._span(row) is not None]
+
+    async def conflicts_among(self, entries: Spool[Rows], x: ExecContext) -> AsyncIterator[tuple[Row, Row]]:
+        """Yield each of a whole table's entries that conflicts with another, and that other. This reads no index.
+
+        The entries are sorted, so that only those stay in memory which may still conflict with a later one.
+        """
+        is_equal = [operator == "=" for operator in self._index.index.operators]
+        encode = self._index.leading_encoder(len(is_equal))
+
+        def group_of(entry: Row) -> bytes:
+            return encode([value if counts else None for value, counts in zip(entry, is_equal, strict=False)])
+
+        keys: list[Batch] = [lambda rows, *_: list(map(group_of, rows))]
+        if self._swept:
+            at, order = self._swept
+            keys.append(lambda rows, *_: [order(entry[at]) for entry in rows])
+        group = None
+        earlier: Rows = []
+        with x.holding() as hold:
+            async for batch in Sort(
+                _Spooled(entries), keys, Order([(False, False)] * len(keys)), None
+            ).batches(x):
+                for entry in batch:
+                    if (own_group := group_of(entry)) != group:
+                        group = own_group
+                        earlier = []
+                    await x.yield_to_loop(ENTRY_WORK * (1 + len(earlier)))
+                    earlier = self._still_open(earlier, entry)
+                    other = next((other for other in earlier if self._conflict(entry, other)), None)
+                    if other is None:
+                        earlier.append(entry)
+                    else:
+                        yield entry, other
+                hold.pin_total(rows_bytes(earlier))
+
+    def _still_open(self, earlier: Rows, entry: Row) -> Rows:
+        """Drop the entries whose range ends before that of `entry` begins, because they overlap no later one."""
+        if not self._swept:
+            return earlier
+        at, _ = self._swept
+        return [other for other in earlier if self._tests[at](entry[at], other[at])]
 
     async def _sweep(self, entries: list[Entry], x: ExecContext) -> None:
         if self._swept:
@@ -109,14 +157,13 @@ class Exclusion:
         for new, one in entries:
             for kind in (True, False) if new else (True,):
                 await x.yield_to_loop(1 + len(earlier[kind]))
-                if self._swept:  # a range that ends before this one begins overlaps no later one
-                    earlier[kind] = [other for other in earlier[kind] if self._tests[at](one[at], other[at])]
+                earlier[kind] = self._still_open(earlier[kind], one)
                 for other in earlier[kind]:
                     if self._conflict(one, other):
-                        raise self._violation((one, other) if new else (other, one), x.env)
+                        raise self.violation((one, other) if new else (other, one), x.env)
             earlier[new].append(one)
 
-    def _violation(self, pair: tuple[Row, Row], env: EvalContext) -> SqlError:
+    def violation(self, pair: tuple[Row, Row], env: EvalContext) -> SqlError:
         table = self._codec.table
         index = self._index.index
         names = ", ".join(table.column_at(position).name for position in index.columns)

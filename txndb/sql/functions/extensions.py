@@ -13,6 +13,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.functions import (
+    amcheck,
     cubes,
     earthdistance,
     embeddings,
@@ -219,6 +220,16 @@ _AVAILABLE: Final = (
         requires=("cube",),
         domains=(earthdistance.DOMAIN,),
         newer_versions=("1.2",),
+    ),
+    _added(
+        "amcheck",
+        13578,
+        ("1.0", "1.1", "1.2", "1.3"),
+        "functions for verifying relation integrity",
+        amcheck.members,
+        since=Since.AMCHECK,
+        trusted=False,
+        newer_versions=("1.4", "1.5"),
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

@@ -148,6 +148,8 @@ class EvalContext:
     database: str = ""
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
+    check_index: Callable[[int], None] | None = None
+    """Verifies the index with this oid, for the extension amcheck."""
     scans: ScanCounts = field(default_factory=lambda: defaultdict(int))
     """The node's counts, to which the executor adds each scan that it starts."""
 

@@ -1,4 +1,4 @@
-"""Parser actions for EXPLAIN, VACUUM and ANALYZE."""
+"""Parser actions for EXPLAIN, VACUUM, ANALYZE and INSPECT."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ utility_option = NodeBuilder(ast.UtilityOption, "name value")
 vacuum_target = NodeBuilder(ast.VacuumTarget, "table columns")
 vacuum = NodeBuilder(ast.Vacuum, "options targets")
 analyze_options = NodeBuilder(ast.Analyze, "_word options targets")
+inspect_table = NodeBuilder(ast.Inspect, "table")
+inspect_database = NodeBuilder(ast.Inspect, "database")
 
 
 def word_list(ctx: ParseContext, pos: int, *words: Token) -> list[ast.UtilityOption]:

@@ -564,6 +564,13 @@ class Vacuum(Statement, frozen=True, eq=False):
     options: tuple[UtilityOption, ...] = ()
 
 
+class Inspect(Statement, frozen=True, eq=False):
+    """INSPECT TABLE t, or INSPECT DATABASE with an optional name."""
+
+    table: Name | None = None
+    database: str | None = None
+
+
 class Analyze(Statement, frozen=True, eq=False):
     targets: tuple[VacuumTarget, ...] = ()
     options: tuple[UtilityOption, ...] = ()
