@@ -10,6 +10,7 @@ from typing import Final
 
 import pytest
 
+from tests.fuzz.differential.crossing import CrossingTrial
 from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
@@ -77,6 +78,17 @@ def test_changes_in_graphs_of_foreign_keys_match_postgresql(postgres_url: str) -
     with closing(servers_by_seed(postgres_url, seeds(10)[::3])) as trials:
         for seed, servers in trials:
             if difference := GraphTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_indexes_and_constraints_match_postgresql_on_each_kind_of_table(postgres_url: str) -> None:
+    counts: Counter[str] = Counter()
+    with closing(servers_by_seed(postgres_url, seeds(15)[::3])) as trials:
+        for seed, servers in trials:
+            if difference := CrossingTrial(servers, seed, counts).run():
                 pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] < counts[SAME] / 4, counts
 

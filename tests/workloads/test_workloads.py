@@ -41,7 +41,7 @@ EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "rw": {"txn"},
     "batches": {"read", "write", "cas"},
     "paths": {"insert", "read"},
-    "snapshots": {"rebuild", "txn"},
+    "snapshots": {"late read", "rebuild", "txn"},
     "skew": {"insert", "read"},
     "sequential": {"read", "write"},
     "set": {"add", "read"},

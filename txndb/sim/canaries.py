@@ -128,6 +128,8 @@ CANARIES: Final = tuple(
         ("K11", "a changed row restarts only part of the statement", (), ("migrations",)),
         ("I1", "a write overlooks a version that is newer than the snapshot", (), ("snapshots",)),
         ("I1-catalog", "a snapshot reads an index that was built after it", (), ("snapshots",)),
+        ("S3", "a function plans in a catalog that is newer than its snapshot", (), ("snapshots",)),
+        ("S3-facts", "a scan relies on a newer index or constraint", (), ("snapshots",)),
         ("K12", "a prefetch reports a parent without reading it", (), ("ddl", "batches")),
         ("D11", "a migration at READ COMMITTED reads its table without locks", (), ("migrations",)),
         ("D11-parent", "an uncommitted foreign key does not lock the referenced key", (), ("migrations",)),

@@ -354,7 +354,7 @@ class World:
 
     def _enter(self, phase: str) -> None:
         self.phase = phase
-        self.loop.limits_tenants = phase != "lasting"
+        self.loop.limits_tenants = phase not in ("verdict", "lasting")
         self.trace.note(self.loop.now_us, f"phase {phase}")
 
     async def _until(
@@ -478,7 +478,10 @@ class World:
     async def _check_schema(self) -> list[str]:
         client = self._client(10_001)
         try:
-            return await self.operator.check(client)
+            problems = await self.operator.check(client)
+            if any(isinstance(host.core, NodeCore) for host in self.hosts):
+                problems += [f"INSPECT found {row}" for row in (await client.single("INSPECT DATABASE")).rows]
+            return problems
         except (TxndbError, ConnectionLostError, GaveUpError) as error:
             raise ViolationError(
                 f"the final check of the indexes failed although all faults had been repaired: {error}"

@@ -14,6 +14,7 @@ from txndb.checkers.history import History
 from txndb.workloads.api import REPEATABLE_READ, SqlClient, meet, wander
 from txndb.workloads.append import Append
 from txndb.workloads.cells import Overwritten, Replaced, Text
+from txndb.workloads.late_reads import LateReads
 from txndb.workloads.micro import present
 from txndb.workloads.verdicts import findings
 
@@ -35,17 +36,26 @@ class Snapshots(Append):
         super().__init__(rng)
         self._rebuild_share = rng.choice((0.0, 0.05, 0.15))
         self._serializable_share = rng.choice((0.0, 0.3))
+        self._late_share = rng.choice((0.05, 0.2))
+        self._late_reads = LateReads()
 
     async def set_up(self, client: SqlClient) -> None:
         await super().set_up(client)
+        await self._late_reads.set_up(client)
         for setting in _SETTINGS:
             await client.single(f"ALTER ROLE CURRENT_USER SET {setting}")
         await client.leave()
 
     async def operate(self, client: SqlClient) -> None:
+        if self._late_reads.needs_migration:
+            await self._late_reads.migrate(client)
+            return
         await wander(client, 0.1)
         await meet(client, 0.2)
         rng = client.rng
+        if rng.random() < self._late_share:
+            await self._late_reads.read(client)
+            return
         if rng.random() < self._rebuild_share:
             sql = rng.choice(_REBUILDS).format(rng.choice(self.performer.tables).name)
 
@@ -61,4 +71,5 @@ class Snapshots(Append):
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
         # If a clock may exceed its bound, the clients run all transactions as serializable ones.
         level = levels.STRONG_SNAPSHOT if real_time else levels.SERIALIZABLE
-        return self.performer.found(history) + findings(self.judge(present(history, "txn"), level))
+        anomalies = findings(self.judge(present(history, "txn"), level))
+        return self.performer.found(history) + anomalies + self._late_reads.problems

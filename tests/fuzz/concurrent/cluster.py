@@ -18,6 +18,7 @@ from tests.fuzz.concurrent.script import (
     is_committed,
 )
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
+from tests.support.fuzz.inspection import INSPECT, can_inspect
 from txndb.errors import TxndbError
 from txndb.sim.clients import ConnectionLostError
 
@@ -116,6 +117,9 @@ class _Run:
         queries = list(self._script.violations)
         for transaction in filter(is_committed, self.history.transactions()):
             queries += [event.step.violations for event in transaction if event.step.violations]
+        ((version,),) = (await self._sessions[CONTROL].execute("SELECT version()")).rows
+        if can_inspect(version):
+            queries.append(INSPECT)
         for query in queries:
             result = await self._sessions[CONTROL].execute(query)
             if result.rows:

@@ -12,6 +12,7 @@ from random import Random
 from typing import Final
 
 from tests.fuzz.concurrent import statements
+from tests.fuzz.concurrent.late_reads import generate_late_reads
 from tests.fuzz.concurrent.script import (
     CLIENTS,
     CONTROL,
@@ -38,6 +39,8 @@ _FINAL_QUERIES: Final = (
 
 def generate(seed: int) -> Script:
     share = Random(f"memory {seed}").choice(MEMORY_SHARES_BYTES)
+    if seed % 5 == 0:
+        return replace(generate_late_reads(Random(seed)), memory_share_bytes=share)
     generator = _Generator(Random(seed))
     script = replace(generator.script(), memory_share_bytes=share)
     if script.isolation == SERIALIZABLE:

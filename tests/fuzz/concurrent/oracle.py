@@ -76,7 +76,7 @@ class Oracle:
             connection.execute(f"BEGIN ISOLATION LEVEL {level}")
         if event.skipped_duplicate:
             connection.execute("SAVEPOINT before_insert")
-        connection.pgconn.send_query(event.step.sql.encode())
+        connection.pgconn.send_query(event.step.postgres_sql.encode())
         self.waiting[session] = event
         return self._settle()
 

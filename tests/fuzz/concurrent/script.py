@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -38,7 +39,12 @@ class Step:
 
     @property
     def is_ddl(self) -> bool:
-        return self.sql.startswith(("ALTER", "CREATE", "DROP", "TRUNCATE"))
+        return self.sql.startswith(("ALTER", "CREATE", "DROP", "REINDEX", "TRUNCATE"))
+
+    @property
+    def postgres_sql(self) -> str:
+        """The statement for the replay, which runs in a transaction block and has no tablespaces."""
+        return re.sub(r"TABLESPACE \w+", "TABLESPACE pg_default", self.sql.replace(" CONCURRENTLY", ""))
 
 
 @dataclass(frozen=True)

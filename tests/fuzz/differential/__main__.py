@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from contextlib import ExitStack, closing
 
+from tests.fuzz.differential.crossing import CrossingTrial
 from tests.fuzz.differential.exchanges import ExchangeTrial
 from tests.fuzz.differential.graphs import GraphTrial
 from tests.fuzz.differential.plans import PlanTrial
@@ -27,8 +28,10 @@ def _kinds_of_trial(options: argparse.Namespace) -> tuple[type[Trial], ...]:
         return (ExchangeTrial,)
     if options.graphs:
         return (GraphTrial,)
+    if options.crossing:
+        return (CrossingTrial,)
     # The graphs rely on the order of the primary key, which buckets do not keep.
-    return (Trial,) if options.sharded or options.colocated else (Trial, GraphTrial)
+    return (Trial,) if options.sharded or options.colocated else (Trial, GraphTrial, CrossingTrial)
 
 
 def main() -> int:
@@ -47,6 +50,9 @@ def main() -> int:
     )
     only.add_argument("--exchanges", action="store_true", help="force the exchanges of distributed queries")
     only.add_argument("--graphs", action="store_true", help="generate only the graphs of foreign keys")
+    only.add_argument(
+        "--crossing", action="store_true", help="only cross indexes and constraints with kinds of tables"
+    )
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     parser.add_argument("--colocated", action="store_true", help="use a group and reference tables on txndb")
     options = parser.parse_args()

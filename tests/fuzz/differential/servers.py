@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
 import tempfile
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
@@ -16,8 +17,10 @@ from urllib.parse import urlsplit
 
 import psycopg
 
-from tests.fuzz.differential.tree import POSTGRES, Node, Statement
+from tests.fuzz.differential.tree import POSTGRES, TXNDB, Node, Statement, sql
 from tests.fuzz.differential.values import FAMILIES
+from tests.support.fuzz.inspection import INSPECT, can_inspect
+from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION, postgres_program
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
@@ -67,7 +70,14 @@ _UNSHARDED: Final = """
 _UNMOVED: Final = """
     SELECT oid::regclass, CASE WHEN ascii(md5(relname)) % 3 = 0 THEN 'txndb_reference' ELSE 'drawn' END FROM pg_class
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'r' AND reltablespace = 0"""
-EXTENSIONS: Final = ("citext", "pg_trgm")
+EXTENSIONS: Final = ("citext", "pg_trgm", "btree_gin", "btree_gist")
+RELOADS: Final = {
+    version: Statement(
+        sql(f"-- The clients of PostgreSQL {version} dump and restore the schema"), only_on=TXNDB
+    )
+    for version in (REFERENCE_VERSION, NEWEST_VERSION)
+}
+INSPECTION: Final = Statement(sql(INSPECT), reads_only=True, only_on=TXNDB)
 TINY_SHARES: Final = ("--limit=statement_memory_bytes=600", "--limit=write_buffer_bytes=600")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
 
@@ -240,6 +250,11 @@ class Servers:
         A statement that is excluded from the comparison leaves both databases unchanged.
         """
         text, params = statement.written()
+        for version, reload in RELOADS.items():
+            if statement == reload:
+                return self._reload(version)
+        if statement == INSPECTION:
+            return self._inspect()
         if statement.only_on:
             return self._run_alone(statement)
         if text.startswith(_TRANSACTION_CONTROL):
@@ -252,7 +267,7 @@ class Servers:
             return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
         # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
-        expected, actual = self.postgres.send(text, params), Reply()
+        expected, actual = self.postgres.send(statement.on_postgres or text, params), Reply()
         if keep == "COMMIT" and not expected.error and not statement.reads_only:
             deferred = self.postgres.send("SET CONSTRAINTS ALL IMMEDIATE")
             expected = deferred if deferred.error else expected
@@ -277,11 +292,33 @@ class Servers:
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 
+    def _reload(self, version: int) -> Verdict:
+        """Replace txndb's schema by what pg_dump and psql make of it."""
+        script = "SET client_min_messages = error; DROP SCHEMA drawn CASCADE;\n"
+        environment = os.environ | {"PGOPTIONS": f"-c txndb.compatibility=postgres{version}"}
+        for program, *options in (("pg_dump", "--schema=drawn"), ("psql", "-Xq", "--set=ON_ERROR_STOP=1")):
+            try:
+                command = [postgres_program(program, version), "-d", self._urls[1], *options]
+            except FileNotFoundError:
+                return Verdict(EXCLUDED, Reply(), Reply(), f"PostgreSQL {version} is not installed")
+            done = subprocess.run(command, input=script, capture_output=True, text=True, env=environment)
+            if done.returncode:
+                return Verdict(f"{program} failed", Reply(), Reply("failed", done.stderr))
+            script += done.stdout
+        return Verdict(ALONE, Reply(), Reply())
+
+    def _inspect(self) -> Verdict:
+        ((version,),) = self.txndb.query("SELECT version()")
+        reply = self.txndb.attempt(INSPECT, ()) if can_inspect(version) else Reply()
+        return Verdict("INSPECT found a problem" if reply.error or reply.rows else ALONE, Reply(), reply)
+
+    def create_group(self) -> None:
+        """Give txndb the tablespace `drawn`, unless it has it."""
+        reply = self.txndb.attempt("CREATE TABLESPACE drawn WITH (bucket_count = 3)", ())
+        assert reply.error in ("", "42710"), reply
+
     def _move_new_tables(self) -> None:
-        assert self.txndb.attempt("CREATE TABLESPACE drawn WITH (bucket_count = 3)", ()).error in (
-            "",
-            "42710",
-        )
+        self.create_group()
         for name, tablespace in self.txndb.query(_UNMOVED):
             reply = self.txndb.attempt(f"ALTER TABLE {name} SET TABLESPACE {tablespace}", ())
             assert reply.error in ("", "55006", "0A000"), reply

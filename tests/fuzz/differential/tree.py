@@ -113,6 +113,8 @@ class Statement:
     """The settings, as (name, value), to apply on txndb for this statement only, so that it gets a different plan."""
     only_on: str = ""
     """POSTGRES or TXNDB, if only that server gets the statement. It may fail there only because of the data."""
+    on_postgres: str = ""
+    """An equivalent statement that PostgreSQL gets instead."""
 
     def written(self) -> tuple[str, tuple[str | None, ...]]:
         """Return the SQL and its parameters."""
@@ -126,4 +128,5 @@ class Statement:
             + f"{text};"
             + (f"  -- parameters: {list(params)}" if params else "")
             + (f"  -- only on {self.only_on}" if self.only_on else "")
+            + (f"  -- on PostgreSQL: {self.on_postgres}" if self.on_postgres else "")
         )

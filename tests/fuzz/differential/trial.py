@@ -12,7 +12,7 @@ from typing import Final
 from tests.fuzz.differential.ddl import Ddl
 from tests.fuzz.differential.queries import Queries
 from tests.fuzz.differential.schema import Table, read_tables
-from tests.fuzz.differential.servers import EXCLUDED, SAME, Servers, Verdict
+from tests.fuzz.differential.servers import EXCLUDED, INSPECTION, SAME, Servers, Verdict
 from tests.fuzz.differential.shrink import TRIES_MAX, Script, shrink
 from tests.fuzz.differential.tree import Node, Statement, sql
 from tests.fuzz.differential.values import COMMON, FAMILIES, TIME_ZONES, USER_TYPES
@@ -92,6 +92,7 @@ class Trial:
         self.servers.reset()
         try:
             self._run()
+            self._inspect()
         except Difference as difference:
             return difference
         return None
@@ -132,6 +133,9 @@ class Trial:
             self.counts[EMPTY] += 1
         self.script.append(statement)
         return verdict.kind == SAME
+
+    def _inspect(self) -> None:
+        self._check(INSPECTION)
 
     def _read_tables(self) -> None:
         self.writer.tables = read_tables(self.servers.postgres.query, self.writer.indexed)

@@ -10,6 +10,7 @@ from txndb.encoding.keys import GROUP_INDEX_ID, decode_table_prefix, encode_int,
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.newer_facts import NewerFacts
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
@@ -25,6 +26,7 @@ from txndb.sql.executor.sequences.cache import Counter, SequenceCache
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.replication import sorting
+from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
@@ -130,6 +132,8 @@ async def _unchecked(self: PinnedSnapshot, keys: Sequence[bytes], lock: Lock = L
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "I1": [Variant(PinnedSnapshot, "require_unchanged", _unchecked)],
     "I1-catalog": [Variant(HiddenIndexes, "follow", lambda self, catalog: None)],
+    "S3": [Variant(SharedSnapshot, "adapt", lambda self, catalog: catalog)],
+    "S3-facts": [Variant(NewerFacts, "withheld_from", lambda self, table: table)],
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
