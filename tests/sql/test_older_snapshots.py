@@ -67,6 +67,7 @@ READERS = {
     "repeatable read": (f"BEGIN ISOLATION LEVEL REPEATABLE READ; {CURSOR}", "FETCH c"),
     "read committed": (f"BEGIN; {CURSOR}", "FETCH c"),
     "after own DDL": (f"BEGIN; CREATE TABLE own (); {CURSOR}", "FETCH c"),
+    "read only": (f"BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY; SELECT FROM pg_am; {CURSOR}", "FETCH c"),
 }
 
 
@@ -118,13 +119,15 @@ def test_plan_does_without_newer_indexes_and_constraints(change, query):
 
 @pytest.mark.parametrize(("change", "query"), OTHER_STORAGE)
 def test_replaced_storage_is_read_at_read_committed_and_refused_under_snapshot_isolation(change, query):
-    expected = dict.fromkeys(READERS, "40001") | {"read committed": "same", "after own DDL": "same"}
+    expected = dict.fromkeys(READERS, "40001") | dict.fromkeys(
+        ("read committed", "after own DDL", "read only"), "same"
+    )
     assert outcomes(change, query) == expected
 
 
 @pytest.mark.parametrize(("change", "query"), OTHER_COLUMNS)
 def test_table_without_a_former_form_is_refused(change, query):
-    assert outcomes(change, query) == dict.fromkeys(READERS, "40001")
+    assert outcomes(change, query) == dict.fromkeys(READERS, "40001") | {"read only": "same"}
 
 
 def after_snapshot(change, sql, setup=SCHEMA):
@@ -139,7 +142,7 @@ def after_snapshot(change, sql, setup=SCHEMA):
 
 def test_new_not_null_column_is_null_in_rows_that_were_deleted_before_it():
     change = "DELETE FROM heap; ALTER TABLE heap ADD w int NOT NULL"
-    assert after_snapshot(change, "SELECT count(w::text) FROM heap") == [["0"]]
+    assert after_snapshot(change, "SELECT coalesce(w::text, 'null') FROM heap LIMIT 1") == [["null"]]
 
 
 @pytest.mark.parametrize(
