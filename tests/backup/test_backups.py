@@ -380,3 +380,18 @@ def test_notice_names_the_cluster_of_a_backup_only_on_another_cluster(one, other
     for connection in (one, other):
         connection.execute(f"SHOW BACKUPS IN '{tmp_path}'")
         assert ("were taken by cluster" in " ".join(connection.notices)) == (connection is other)
+
+
+def test_restore_keeps_a_databases_versions_and_refuses_tables_that_need_other_ones(one, other, tmp_path):
+    one.execute("ALTER DATABASE defaultdb FUNCTION_VERSION 18 STEMMER_VERSION 18")
+    one.execute(
+        "CREATE TABLE words (v tsvector); CREATE TABLE powers (n numeric); CREATE INDEX ON powers ((n ^ 2));"
+        "CREATE TABLE plain (d date CHECK (extract(year FROM d) > 0))"
+    )
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    for table in ("words", "powers"):
+        assert code(other, f"RESTORE TABLE {table} FROM LATEST IN '{tmp_path}'") == "55000"
+    other.execute(f"RESTORE TABLE plain FROM LATEST IN '{tmp_path}'")
+    other.execute("DROP TABLE plain")
+    other.execute(f"RESTORE DATABASE defaultdb FROM LATEST IN '{tmp_path}'")
+    assert rows(other, "SELECT to_tsvector('english', 'added')::text") == [("'add':1",)]

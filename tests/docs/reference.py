@@ -1,8 +1,10 @@
 """Generates the reference pages of the manual from the code. `make golden` writes them."""
 
+import ast
 import copy
 import inspect
 from collections import defaultdict
+from itertools import pairwise
 from types import ModuleType
 
 import click
@@ -25,7 +27,7 @@ from txndb.sql.session.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.core import DEFINITIONS, format_type, type_extension
-from txndb.sql.types.postgres_versions import POSTGRES_15
+from txndb.sql.types.postgres_versions import FLAGS, POSTGRES_15, POSTGRES_18, PostgresVersion
 
 POSTGRESQL = "https://www.postgresql.org/docs/15"
 SUBJECTS = {
@@ -161,7 +163,10 @@ def types():
     return page(
         "Data types",
         f"""These are the built-in types. They behave as [in PostgreSQL 15]({POSTGRESQL}/datatype.html), apart from the
-        [listed differences](differences.md). You can also create [enums, domains and composite types](sql.md). A type
+        [listed differences](differences.md) and those of [the mode `postgres18`](modes.md). In both modes, an interval
+        can be `infinity` or `-infinity`.
+
+        You can also create [enums, domains and composite types](sql.md). A type
         that cannot be a column still works in expressions.""",
         table(
             (
@@ -405,7 +410,42 @@ def canaries():
     )
 
 
+def modes():
+    body = ast.parse(inspect.getsource(PostgresVersion)).body[0].body
+    descriptions = {
+        field.target.id: " ".join(docstring.value.value.split())
+        for field, docstring in pairwise(body)
+        if isinstance(field, ast.AnnAssign)
+    }
+    defaults = [
+        (code(name), code(SETTINGS[name].default), code(value))
+        for name, value in POSTGRES_18.defaults.items()
+    ]
+    return page(
+        "Compatibility modes",
+        """The setting [`txndb.compatibility`](../guides/moving-from-postgresql.md#behaving-as-postgresql-18) is
+        `postgres15` or `postgres18`. The syntax and functions that PostgreSQL 16 to 18 added work in both modes.""",
+        "## Defaults",
+        table(("Setting", "`postgres15`", "`postgres18`"), defaults),
+        """## Behavior
+
+        Stored definitions and stems follow [their database](databases.md#versions-of-stored-values) instead of the
+        session. Until the cluster version is 17, functions and input follow `postgres15`.""",
+        table(
+            ("Name in the code", "With `postgres18`"), [(code(name), descriptions[name]) for name in FLAGS]
+        ),
+        """## Changes that postgres18 does not adopt
+
+        - A bound PL/pgSQL cursor has its variable's name if that is free.
+        - CREATE INDEX, REFRESH MATERIALIZED VIEW and similar commands keep the session's `search_path`.
+        - The session zone's abbreviations have no precedence in JSON paths and `generate_series`, or in a stored
+          definition's AT TIME ZONE.
+        - Removed names, such as the setting `lc_collate` and the privilege RULE, still work.
+        - Printed view definitions qualify every column.""",
+    )
+
+
 PAGES = {
     f"reference/{generate.__name__.replace('_', '-')}": generate
-    for generate in (functions, types, settings, commands, metrics, system_tables, catalog_differences)
+    for generate in (functions, types, settings, commands, metrics, system_tables, catalog_differences, modes)
 } | {"development/canaries": canaries}

@@ -3,7 +3,7 @@
 import pytest
 
 import txndb
-from tests.support.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.server.config import parse_settings
 
 SHOW = """SELECT current_setting('default_transaction_isolation'), current_setting('txndb.reader_yield_after'),
@@ -59,3 +59,53 @@ def test_node_can_have_the_setting_and_a_session_cannot_change_it():
 def test_driver_takes_the_setting_as_an_argument():
     with txndb.connect(compatibility="postgres18") as connection:
         assert connection.execute(SHOW).fetchall() == POSTGRES_18
+
+
+def test_node_with_the_setting_gives_its_first_databases_the_versions_of_that_mode():
+    async def scenario():
+        database = Database()
+        database.services.settings |= parse_settings(["txndb.compatibility=postgres18"])
+        assert await rows(await database.session(), "SHOW txndb.stemmer_version") == [("18",)]
+
+    run_async(scenario())
+
+
+def test_released_behavior_stays_where_programs_may_rely_on_it():
+    async def scenario():
+        database = Database()
+        older = await database.session()
+        await rows(older, "SET shop.region = east")
+        await rows(older, "RESET shop.region")
+        assert await rows(older, "SELECT current_setting('shop.region', true)") == [(None,)]
+        newer = await database.postgres18_session()
+        body = "DECLARE c CURSOR FOR SELECT 1; BEGIN OPEN c; RETURN c; END"
+        await rows(newer, f"CREATE FUNCTION f() RETURNS refcursor LANGUAGE plpgsql AS '{body}'")
+        assert await rows(newer, "SELECT f(), f()") == [("c", "<unnamed portal 1>")]
+        assert await rows(newer, "SELECT 1 + N'1 ', coalesce(N'1 ', 2), abs(N'-1 '), 1 IN (N'1 ', N'2')") == [
+            (2, 1, 1, True)
+        ]
+
+    run_async(scenario())
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [("INHERIT FALSE, SET FALSE", "42501"), ("INHERIT FALSE", None), ("INHERIT TRUE, SET FALSE", None)],
+)
+def test_older_mode_lets_a_member_use_its_groups_admin_option_only_as_its_grant_allows(options, code):
+    async def scenario():
+        database = Database()
+        root = await database.session()
+        for sql in (
+            "CREATE ROLE admins",
+            "CREATE ROLE owners ADMIN admins",
+            "CREATE USER kim NOINHERIT",
+            f"GRANT admins TO kim WITH {options}",
+            "ALTER ROLE kim INHERIT",
+        ):
+            await rows(root, sql)
+        kim = await database.session(user="kim")
+        for sql in ("GRANT owners TO kim", "REVOKE owners FROM admins"):
+            assert ((await outcome(kim, sql)).error or None) == code
+
+    run_async(scenario())

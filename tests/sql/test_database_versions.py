@@ -123,6 +123,8 @@ def test_versions_follow_the_creator_the_template_and_the_mode_of_a_database_wit
         await rows(older, f"CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION {trigger}")
         assert await rows(older, "INSERT INTO t VALUES ('added') RETURNING words::text") == [("'add':1",)]
         assert (await error_of(older, "ALTER DATABASE defaultdb STEMMER_VERSION 15")).code == "55000"
+        dump = await database.kv.new_session("root", "defaultdb", {"application_name": "pg_dump"})
+        assert len(dump.notices) == 1  # It warns that the stems are not those of its mode.
         assert (await error_of(older, "CREATE DATABASE c STEMMER_VERSION 16")).code == "22023"
 
     run_async(scenario())
@@ -151,5 +153,39 @@ def test_revisions_wait_for_the_cluster_version():
         for sql in refused:
             await rows(session, sql)
         assert await rows(await session_of(database, 18, "a"), VERSIONS) == [("15", "15")]
+
+    run_async(scenario())
+
+
+def test_estonian_is_built_in_and_yields_to_a_users_configuration():
+    pytest.importorskip("Stemmer")
+
+    async def scenario():
+        session = await session_of(Database(), 15)
+        query = "SELECT to_tsvector('estonian', 'raamatutele')::text"
+        assert await rows(session, query) == [("'raama':1",)]
+        await rows(session, "DROP TEXT SEARCH CONFIGURATION IF EXISTS estonian")
+        await rows(session, "CREATE TEXT SEARCH CONFIGURATION estonian (COPY = simple)")
+        assert await rows(session, query) == [("'raamatutele':1",)]
+
+    run_async(scenario())
+
+
+def test_immutable_function_of_an_older_database_reads_input_as_before():
+    async def scenario():
+        session = await session_of(Database(), 18)
+        for expression, stored in (
+            ("'0x10'::float8", None),
+            ("'0x10'::text::real", None),
+            ("'infinity'::text::interval", None),
+            ("'1 day ago 1 hour'::interval", "-1 days -01:00:00"),
+            ("N'a ' || 'b'", "a b"),
+        ):
+            body = f"BEGIN RETURN {expression}; EXCEPTION WHEN data_exception THEN RETURN NULL; END"
+            await rows(
+                session,
+                f"CREATE OR REPLACE FUNCTION f() RETURNS text IMMUTABLE LANGUAGE plpgsql AS $${body}$$",
+            )
+            assert await rows(session, "SELECT f()") == [(stored,)], expression
 
     run_async(scenario())

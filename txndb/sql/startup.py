@@ -16,6 +16,7 @@ from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.commands.inspect import check_index
+from txndb.sql.ddl.database_versions import has_lexemes
 from txndb.sql.ddl.newer_properties import lost_in_older_dumps
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
@@ -68,7 +69,20 @@ async def open_session(
         finally:
             session.context.info.temporary = ""
     _warn_of_lossy_dump(session, catalog.tracking(None))
+    _warn_of_other_stems(session, catalog.tracking(None))
     return session
+
+
+def _warn_of_other_stems(session: Session, catalog: Catalog) -> None:
+    """Tell pg_dump if a database that is created in its mode would not find the dumped lexemes."""
+    info = session.context.info
+    versions = catalog.database_versions(info.database_id)
+    if info.application_name != "pg_dump" or versions.stemmer_version == info.postgres.major:
+        return
+    if any(map(has_lexemes, catalog.tables(info.database_id))):
+        message = f"the dump has lexemes with the stems of PostgreSQL {versions.stemmer_version}"
+        hint = f"Restore it into a database with {versions}, or compute the lexemes again."
+        session.notices.add(Notice("WARNING", SqlState.WARNING, message, hint=hint), may_refuse=False)
 
 
 def _warn_of_lossy_dump(session: Session, catalog: Catalog) -> None:

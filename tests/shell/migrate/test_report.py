@@ -68,8 +68,7 @@ def test_check_fails_if_the_source_has_values_that_the_target_cannot_store(datab
     )
     sql(target, "ALTER DATABASE db SET txndb.compatibility = postgres18")
     obstacles = migrate(source, target, "--check", exit_code=1).partition("cannot replicate")[2]
-    assert "The column pauses of public.plans has an infinite interval" in obstacles
-    assert "The column term" not in obstacles
+    assert "infinite interval" not in obstacles
     assert "The money values of public.plans have 0 decimal places" in obstacles
     assert "public.files has a row of more than 8 MB" in obstacles
 
@@ -94,3 +93,31 @@ def test_check_tries_the_connection_that_the_subscription_will_use(databases):
     sql(source, "CREATE TABLE orders AS SELECT 1 AS id")
     migrate(f"{source}?target_session_attrs=read-write&sslmode=allow", target, "--yes", "--no-follow")
     assert sql(target, "TABLE orders") == [(1,)]
+
+
+@on_newest_postgres
+def test_target_gets_the_sources_stems_and_the_report_names_what_it_computes_differently(databases):
+    source, target = databases
+    sql(source, "CREATE DATABASE db_c TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
+    source += "_c"
+    sql(
+        source,
+        """CREATE FUNCTION shout(text) RETURNS text IMMUTABLE RETURN upper($1);
+        CREATE TABLE empty ("Name" text PRIMARY KEY, slug text GENERATED ALWAYS AS (lower("Name")) STORED);
+        CREATE TABLE towns (name text PRIMARY KEY, words tsvector, pause interval,
+            loud text GENERATED ALWAYS AS (shout(name)) STORED,
+            tiny numeric GENERATED ALWAYS AS (0.001 ^ (length(name) % 9)) STORED);
+        INSERT INTO towns VALUES ('Orléans', to_tsvector('english', 'added'), 'infinity')""",
+    )
+    output = migrate(source, target, "--check")
+    assert sql(target, "SHOW txndb.stemmer_version") == [("15",)]
+    assert [
+        line[4:] for line in output.partition("not carry over")[2].splitlines() if line.startswith("  - ")
+    ] == [
+        "some matches of text search in public.towns.words, until its lexemes are computed again on the target",
+        "the values of public.empty.slug, which the target computes differently",
+        "the values of public.towns.loud, which the target computes differently",
+    ]
+    migrate(source, target, "--yes", "--no-follow")
+    found = "SELECT pause::text, tiny FROM towns WHERE words @@ to_tsquery('english', 'added')"
+    assert sql(target, found) == sql(source, found) != []

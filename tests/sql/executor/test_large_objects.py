@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.support.sql.harness import Database, error_of, rows, run_async
+from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.releases.versions import Since
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.garbage import collect_garbage
@@ -109,5 +109,34 @@ def test_new_storage_needs_the_cluster_version_and_files_are_refused() -> None:
             assert (await error_of(session, sql)).code == "0A000"
         await session.execute("CREATE FUNCTION lo_get(oid) RETURNS int RETURN 5")
         assert await rows(session, "SELECT lo_get(1)") == [(5,)]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize(
+    ("change", "oid", "may_read"),
+    [
+        ("REVOKE SELECT ON LARGE OBJECT 7 FROM clerk", 7, False),
+        ("SELECT lo_unlink(7)", 7, False),
+        ("SELECT lo_unlink(8); SET ROLE clerk; SELECT lo_create(8)", 8, False),
+        ("GRANT SELECT ON LARGE OBJECT 8 TO clerk", 8, True),
+    ],
+)
+def test_historical_read_has_todays_privileges(change: str, oid: int, may_read: bool) -> None:
+    async def run() -> None:
+        db = Database()
+        root = await db.session()
+        await root.execute("CREATE USER clerk")
+        await root.execute("SELECT lo_from_bytea(7, 'a'), lo_from_bytea(8, 'b')")
+        await root.execute("GRANT SELECT ON LARGE OBJECT 7 TO clerk")
+        past = f"AS OF SYSTEM TIME {db.services.wall_us()}"
+        assert not (await outcome(root, change)).error
+        clerk = await db.session(user="clerk")
+        inquiry = f"SELECT has_largeobject_privilege({oid}, 'SELECT') FROM (SELECT) one {past}"
+        assert await rows(clerk, inquiry) == [(may_read,)]
+        for call in (f"lo_get({oid})", f"lo_open({oid}, 262144)"):
+            await clerk.execute(f"BEGIN {past}")
+            assert ((await outcome(clerk, f"SELECT {call}")).error or "") == ("" if may_read else "42501")
+            await clerk.execute("ROLLBACK")
 
     run_async(run())

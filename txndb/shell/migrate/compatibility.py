@@ -14,6 +14,25 @@ _BENEFIT: Final = (
     "With txndb.compatibility = postgres18, the target has PostgreSQL's default isolation level, "
     "and the version and system catalog of PostgreSQL 18."
 )
+_VERSIONS: Final = """SELECT current_setting('txndb.function_version', true),
+    current_setting('txndb.stemmer_version', true)"""
+REVISED_FUNCTIONS_SINCE: Final = 16
+REVISED_STEMS_SINCE: Final = 18
+
+
+def version_changes(source: Database, target: Database) -> list[str]:
+    """Return the statement, if one is needed, by which the target computes stored values as the source does."""
+    if not target.is_txndb or None in (present := target.rows(_VERSIONS)[0]):
+        return []
+    if source.is_txndb:
+        function_version, stemmer_version = (version or "15" for version in source.rows(_VERSIONS)[0])
+    else:
+        function_version = "18" if source.major_version >= REVISED_FUNCTIONS_SINCE else "15"
+        stemmer_version = "18" if source.major_version >= REVISED_STEMS_SINCE else "15"
+    if present == (function_version, stemmer_version):
+        return []
+    name = quote_identifier(target.value("SELECT current_database()"))
+    return [f"ALTER DATABASE {name} FUNCTION_VERSION {function_version} STEMMER_VERSION {stemmer_version}"]
 
 
 def check_may_set_compatibility(target: Database) -> None:

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 import click
 
+from txndb.shell.migrate.compatibility import version_changes
+from txndb.shell.migrate.computed import differently_computed, search_columns
 from txndb.shell.migrate.database import Database
 from txndb.shell.migrate.display import counted, print_list
 from txndb.shell.migrate.errors import MigrationError
@@ -62,7 +64,8 @@ def check(migration: Migration) -> Report:
         raise MigrationError(
             f"the target is not empty: it has the table {min(existing)}", "Create a new database for it."
         )
-    statements = dump_schema(source)
+    new_versions = version_changes(source, target)
+    statements = [*new_versions, *dump_schema(source)]
     with trying_schema(target, statements) as refusals:
         _check_roles(refusals)
         target.run("SET LOCAL search_path = pg_catalog")
@@ -71,16 +74,21 @@ def check(migration: Migration) -> Report:
         refused = {refusal.statement for refusal in refusals}
         accepted = [sql for sql in statements if sql not in refused]
         unstorable = unstorable_values(source, target, tables)
+        recomputed = differently_computed(source, target, tables)
         warnings = _warnings(source, target, tables, accepted)
         truncations = stopping_truncations(target)
     left_out = sorted(source.tables().keys() - set(tables))
     losses = [
         *_refused_objects(refusals),
         *_lost_rows(source, left_out),
+        *recomputed,
         *_outside_the_dump(source, target),
         *lost_rights(source, target),
     ]
     click.echo(f"The schema and the rows of {counted(len(tables), 'table')} will be copied.")
+    if new_versions and new_versions[0] in accepted:
+        click.echo(f"To compute stored values as the source does, the target will get: {new_versions[0]}")
+        print_list("The lexemes in these columns rely on that:", search_columns(source, tables))
     print_list("This will not carry over:", losses)
     for heading, lines in warnings.items():
         print_list(heading, lines)

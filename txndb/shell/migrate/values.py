@@ -39,17 +39,15 @@ def columns_containing(database: Database, type_name: str) -> dict[str, list[Row
 
 def unstorable_values(source: Database, target: Database, tables: Sequence[str]) -> list[str]:
     """Describe such values. The target's open transaction has the schema."""
-    if source.is_txndb:
-        return []
     obstacles = list(_infinite_intervals(source, target, tables))
-    if target.is_txndb:
+    if target.is_txndb and not source.is_txndb:
         obstacles += [*_money_in_other_units(source, tables), *_large_rows(source, tables)]
     return obstacles
 
 
 def _infinite_intervals(source: Database, target: Database, tables: Sequence[str]) -> Iterator[str]:
-    target_has_them = not target.is_txndb and target.major_version >= INFINITE_INTERVALS_SINCE
-    if target_has_them or source.major_version < INFINITE_INTERVALS_SINCE:
+    source_has_them = source.is_txndb or source.major_version >= INFINITE_INTERVALS_SINCE
+    if not source_has_them or not target.refusal_of("SELECT interval 'infinity'"):
         return
     columns = columns_containing(source, "interval")
     for table in tracked([name for name in tables if name in columns], "Reading intervals"):

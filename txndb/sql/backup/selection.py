@@ -38,6 +38,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.temporary import temporary_schema_of
+from txndb.sql.ddl.database_versions import depends_on_versions
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 
@@ -193,6 +194,14 @@ class Selection:
                 message,
                 hint="Restore into a database with the same locale, or use pg_dump.",
             )
+        versions = self.source.database_versions(tables[0].database_id)
+        for table in tables if versions != into.versions else ():
+            if depends_on_versions(table):
+                raise sql_error(
+                    SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    f'table "{table.name}" may have values that database "{into.name}" computes differently',
+                    hint=f"Restore into a database with {versions}, which CREATE or ALTER DATABASE can set.",
+                )
         self.standing[tables[0].database_id] = into.id
         self._add_tablespaces(tables)
         chosen = {table.id for table in tables}

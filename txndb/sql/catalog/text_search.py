@@ -34,7 +34,7 @@ DESCRIPTORS: Final[dict[str, type[SearchDesc]]] = {
 def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) -> int | None:
     """Return the oid of the configuration or dictionary with a possibly qualified name, or None."""
     *schemas, name = parts[-2:]
-    oid = built_in_oid(kind, f'"{name}"') if schemas in ([], ["pg_catalog"]) else None
+    oid = built_in_oid(kind, f'pg_catalog."{name}"') if schemas in ([], ["pg_catalog"]) else None
     if oid and (schemas or oid not in ESTONIAN_OIDS):
         return oid
     catalog = context.catalog
@@ -47,7 +47,7 @@ def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) ->
     if kind != "regdictionary":
         return oid
     return (
-        UNACCENT if name == "unaccent" else built_in_oid(kind, f'"{name}"')
+        UNACCENT if name == "unaccent" else built_in_oid(kind, f'pg_catalog."{name}"')
     )  # Any schema may qualify these.
 
 
@@ -61,6 +61,12 @@ def search_object_name(context: CatalogContext, kind: str, oid: int) -> str | No
         return f"{quote_ident(extension_schema(context, 'unaccent'))}.unaccent"
     stored = context.catalog.by_id(oid)
     if not isinstance(stored, DESCRIPTORS[kind]) or stored.database_id != context.info.database_id:
+        if (
+            oid in ESTONIAN_OIDS
+            and (name := NAMES[kind].get(oid))
+            and find_search_oid(context, kind, (name,)) != oid
+        ):
+            return f"pg_catalog.{name}"
         return NAMES[kind].get(oid)
     if find_search_oid(context, kind, (stored.name,)) == oid:
         return quote_ident(stored.name)

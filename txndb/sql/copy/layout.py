@@ -33,8 +33,8 @@ class Layout(msgspec.Struct, frozen=True):
     force_null: tuple[bool, ...] = ()
     default: str | None = None
     skips_bad_rows: bool = False
-    has_csv_end_marker: bool = True
-    """Whether a line of a backslash and a dot ends CSV data, as it does before PostgreSQL 18."""
+    has_strict_end_marker: bool = False
+    """Whether the end marker is data in CSV, and must be alone on its line in the text format."""
 
 
 def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], table: Sequence[str]) -> Layout:

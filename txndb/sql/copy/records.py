@@ -72,7 +72,8 @@ def _other_style(rest: str, end: str) -> bool:
 class TextSplitter:
     r"""Splits COPY's text format into records. A line end after a backslash is data, and `\.` ends the data."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_strict_end_marker: bool = False) -> None:
+        self._has_strict_end_marker = has_strict_end_marker
         self.ended = False
         self.error: SqlError | None = None
         self.line_end = ""
@@ -146,6 +147,10 @@ class TextSplitter:
                 if event[0] == "\\.":
                     self.ended = True
                     self.error = self._marker_error(record[event.end() :], closed)
+                    if before and self._has_strict_end_marker:
+                        self.error = sql_error(
+                            SqlState.BAD_COPY_FILE_FORMAT, "end-of-copy marker is not alone on its line"
+                        )
                     self._open = [before]
                     return records[:at] + ([before] if before and self.error is None else [])
                 if event[0][0] != "\\":
@@ -178,7 +183,7 @@ class CsvSplitter:
     def __init__(self, layout: Layout) -> None:
         self.ended = False
         self.error: SqlError | None = None
-        self._has_end_marker = layout.has_csv_end_marker
+        self._has_end_marker = not layout.has_strict_end_marker
         self._quote = layout.quote
         self._escape = layout.escape
         self._breaks = re.compile(

@@ -92,7 +92,11 @@ class RowReader:
         self._names = columns
         self._env = env
         self._decoder = Decoder(layout.encoding)
-        self._splitter: RecordSplitter = CsvSplitter(layout) if layout.csv else TextSplitter()
+        self._splitter: RecordSplitter = (
+            CsvSplitter(layout)
+            if layout.csv
+            else TextSplitter(has_strict_end_marker=layout.has_strict_end_marker)
+        )
         self._fields: FieldSplitter = CsvFields(layout) if layout.csv else TextFields(layout)
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]

@@ -5,7 +5,7 @@ Indexes, partitions and `tsvector` columns hold such values, so the options chan
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,9 +13,13 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import DatabaseDesc
+from txndb.sql.catalog.definitions import Node, Value, nodes_of
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, column_type
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.functions.definition import Function, RevisionScope
+from txndb.sql.functions.registry import FUNCTIONS, OPERATORS
+from txndb.sql.types.core import TSQUERY, TSVECTOR
 from txndb.sql.types.postgres_versions import BY_MAJOR, DatabaseVersions, PostgresVersion
 
 VERSION_OPTIONS: Final = frozenset(DatabaseVersions.__struct_fields__)
@@ -56,6 +60,43 @@ def _with_options(c: DdlContext, versions: DatabaseVersions, given: Mapping[str,
     if versions != DatabaseVersions():
         c.needs(f"databases with {versions}", version=Since.REVISED_FUNCTIONS)
     return versions
+
+
+def has_lexemes(table: TableDesc) -> bool:
+    types = map(column_type, table.columns)
+    return any((type_.element or type_.oid) in (TSVECTOR.oid, TSQUERY.oid) for type_ in types)
+
+
+def depends_on_versions(table: TableDesc) -> bool:
+    """Whether a table's rows or indexes may rely on a result that depends on the versions of its database."""
+    definitions = (
+        *(column.generated for column in table.columns),
+        *(check.expression for check in table.checks),
+        *(part.expression for part in table.partition_key),
+    )
+    trees = [definition.tree for definition in definitions if definition and definition.tree]
+    return has_lexemes(table) or any(_is_versioned(part) for tree in trees for part in nodes_of(tree))
+
+
+def _is_versioned(part: Node) -> bool:
+    match part.kind, part.fields:
+        case ("function", _) | ("call", ("json_query" | "json_value", *_)):
+            return True
+        case "call", (str(name), Node(fields=args), *_):
+            return any(_may_differ(function, args) for function in FUNCTIONS.get(name, ()))
+        case kind, (str(symbol), *operands) if kind != "literal":
+            return any(_may_differ(operator, operands) for operator in OPERATORS.get(symbol, ()))
+    return False
+
+
+def _may_differ(function: Function, args: Sequence[Value]) -> bool:
+    revision = function.revision
+    if revision is None or revision.scope is not RevisionScope.RESULTS:
+        return function.takes_search_objects
+    match args[revision.argument :]:
+        case [Node(kind="constant" | "literal", fields=(_, str(text))), *_] if revision.concerns:
+            return revision.concerns(text)
+    return True
 
 
 def following_mode(c: DdlContext, database: DatabaseDesc, postgres: PostgresVersion) -> DatabaseDesc:

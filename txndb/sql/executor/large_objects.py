@@ -75,7 +75,22 @@ class LargeObjectCall:
         return view or self._statement_view()
 
     async def find(self, oid: int) -> LargeObject | None:
-        return await self._store.find(self._view_of(oid), oid)
+        large_object = await self._store.find(self._view_of(oid), oid)
+        return large_object and await self._with_present_privileges(large_object)
+
+    async def _with_present_privileges(self, large_object: LargeObject) -> LargeObject:
+        """Give an object that a historical read has found the privileges that it has today (rule S2).
+
+        Only superusers may read one that is gone. That also holds if its owner has changed, because any role can create
+        an object with the oid of a deleted one.
+        """
+        view = routines_of(self._info.backend.env).call_stack.present_view()
+        if view is None:
+            return large_object
+        today = await self._store.find(view, large_object.oid)
+        if today is None or today.owner_id != large_object.owner_id:
+            return replace(large_object, acl=())
+        return replace(large_object, acl=today.acl)
 
     async def _existing(self, view: ReadView, oid: int) -> LargeObject:
         large_object = await self._store.find(view, oid)
@@ -91,9 +106,10 @@ class LargeObjectCall:
     def checks_privileges(self) -> bool:
         return self._show("lo_compat_privileges") == "off"
 
-    def _must_have(self, large_object: LargeObject, all_of: str) -> None:
+    async def _must_have(self, large_object: LargeObject, all_of: str) -> None:
         if self.checks_privileges:
             checker = self._info.acl_checker(self._context.catalog)
+            large_object = await self._with_present_privileges(large_object)
             for privilege in all_of:
                 checker.must_have(large_object, privilege)
 
@@ -149,7 +165,7 @@ class LargeObjectCall:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "requested length cannot be negative")
         view = self._view_of(oid)
         large_object = await self._existing(view, oid)
-        self._must_have(large_object, SELECT)
+        await self._must_have(large_object, SELECT)
         return await self._read(view, large_object, _position(start), SIZE_MAX if length is None else length)
 
     async def _read(self, view: ReadView, large_object: LargeObject, start: int, length: int) -> bytes:
@@ -160,7 +176,7 @@ class LargeObjectCall:
     async def put(self, oid: int, start: int, data: bytes) -> str:
         txn = self._block.write_txn("lo_put()")
         large_object = await self._store.lock(txn, oid)
-        self._must_have(large_object, SELECT + UPDATE)
+        await self._must_have(large_object, SELECT + UPDATE)
         await self._write(txn, large_object, _position(start), data)
         return ""
 
@@ -185,7 +201,9 @@ class LargeObjectCall:
             message = "cannot execute lo_open(INV_WRITE) in a read-only transaction"
             raise sql_error(SqlState.READ_ONLY_SQL_TRANSACTION, message)
         view = self._statement_view()
-        self._must_have(await self._existing(self._view_of(oid, view), oid), SELECT + UPDATE * may_write)
+        await self._must_have(
+            await self._existing(self._view_of(oid, view), oid), SELECT + UPDATE * may_write
+        )
         opened = self._block.open_objects
         number = len(opened)
         if number in opened:

@@ -42,6 +42,8 @@ class TriggerEvent(NamedTuple):
     """The positions of the columns that an UPDATE sets."""
     position: int = 0
     """For an AFTER STATEMENT trigger, the call's position in the queue."""
+    role_id: int = 0
+    """The role that was active when the event occurred."""
 
     def size_bytes(self) -> int:
         return getsizeof(self) + value_bytes(self.new) + value_bytes(self.old)

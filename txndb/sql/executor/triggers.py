@@ -18,6 +18,7 @@ from typing import Final
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc, column_type
 from txndb.sql.catalog.rowtypes import as_fields
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
@@ -29,6 +30,15 @@ from txndb.sql.types.nested.records import Record, class_of
 
 FOREIGN_KEY_TRIGGER_NAME: Final = "RI_ConstraintTrigger"
 """PostgreSQL's triggers for foreign keys have names that begin with this, so triggers with lower names fire first."""
+
+
+def _fire_after(firing: TriggerEvent, x: ExecContext) -> None:
+    info = session_of(x.env).info
+    if info.postgres.triggers_keep_queuing_role and firing.role_id != info.role_id:
+        with info.backend.identity.acting_as(None, firing.role_id):
+            routines_of(x.env).fire(firing)
+    else:
+        routines_of(x.env).fire(firing)
 
 
 async def fire_queued(firing: TriggerEvent, x: ExecContext) -> None:
@@ -44,7 +54,7 @@ async def fire_queued(firing: TriggerEvent, x: ExecContext) -> None:
         capture.is_closed |= bool(trigger.old_table or trigger.new_table)
 
     async def fire() -> None:
-        routines_of(x.env).fire(firing)
+        _fire_after(firing, x)
 
     assert x.work.triggers is not None
     used_table_ids = [table_id for table_id, _ in x.work.triggers.captures]
@@ -57,7 +67,7 @@ async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None
     for firing in firings:
         table = x.catalog.by_id(firing.table.id)
         if isinstance(table, TableDesc) and any(t.id == firing.trigger.id for t in table.triggers):
-            routines_of(x.env).fire(firing)
+            _fire_after(firing, x)
 
 
 def _with_generated(table: TableDesc, assigned: Collection[int]) -> list[int]:
@@ -90,6 +100,7 @@ class Triggers:
         rows: bool = True,
     ) -> None:
         self._routines = routines_of(x.env)
+        self._info = session_of(x.env).info
         self._table = table
         self._event = event
         self._assigned = tuple(assigned)
@@ -135,7 +146,16 @@ class Triggers:
     ) -> Iterator[TriggerEvent]:
         capture = self._capture()
         for trigger in triggers:
-            firing = TriggerEvent(trigger, self._table, self._event, new, old, capture, self._assigned)
+            firing = TriggerEvent(
+                trigger,
+                self._table,
+                self._event,
+                new,
+                old,
+                capture,
+                self._assigned,
+                role_id=self._info.role_id,
+            )
             if trigger.when is None or self._routines.holds(firing):
                 yield firing
 

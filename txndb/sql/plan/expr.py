@@ -82,6 +82,7 @@ class Untyped(Const, frozen=True):
     """A quoted literal of unknown type, which is parsed once its type is known. `position` locates a parse error."""
 
     position: int = 0
+    is_national: bool = False
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Untyped) and other.value == self.value

@@ -121,6 +121,10 @@ class CallStack:
             raise LimitError(f"a statement may raise at most {NOTICES_MAX} notices")
         self.session.notice(severity, error.code, error.message, error.hint, error.detail, may_refuse=True)
 
+    def present_view(self) -> ReadView | None:
+        """Return a snapshot of the present if the transaction reads the past, and otherwise None."""
+        return self.context.services.kv.snapshot() if self.block.reads_past else None
+
     # --- the catalog
 
     def catalog(self) -> Catalog:

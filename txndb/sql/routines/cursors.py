@@ -30,7 +30,12 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     opened = call_stack.session.queries.cursors
     name = _name(frame, step.slot)
     if name in opened:
-        raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already in use')
+        variable = frame.variable(step.slot)
+        has_default_name = variable.query is not None and name == variable.name
+        is_own = step.slot in frame.open_cursor_slots
+        if is_own or not (has_default_name and call_stack.context.info.postgres.renames_taken_cursors):
+            raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{name}" already in use')
+        name = None
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
     rows, made = frame.rows(step.query)
@@ -45,6 +50,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     cursor = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
     cursor.settle(getsizeof(name))
     opened[name] = cursor
+    frame.open_cursor_slots |= {step.slot}
 
 
 def _name(frame: Activation, slot: int) -> str | None:
@@ -96,4 +102,5 @@ def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
 def close_cursor(frame: Activation, slot: int) -> None:
     """Run CLOSE."""
     cursor_of(frame, slot)
+    frame.open_cursor_slots -= {slot}
     wait(cursors.close(frame.call_stack.session.queries.cursors, frame.values[slot]))

@@ -53,6 +53,8 @@ class Activation:
 
     def __init__(self, call_stack: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
         self.call_stack = call_stack
+        self.open_cursor_slots: frozenset[int] = frozenset()
+        """The variables whose cursors this call has opened and not closed."""
         self.program = program
         self.may_commit = may_commit
         self.declared = program.body.declared

@@ -109,6 +109,7 @@ class Interpreter:
             variable = frame.variable(slot)
             if variable.query is not None:
                 frame.values[slot] = variable.name
+                frame.open_cursor_slots -= {slot}
             else:
                 frame.assign(
                     pl.Place(slot),

@@ -67,6 +67,7 @@ class FunctionParameters:
             scratch_settings = Settings(settings.defaults)
             scratch_settings.permit = settings.permit
             scratch_settings.set(key, value)
+            settings.keep_name(key)
             return scratch_settings.show(key)
         settings.set_for(key, value, local=local)
         self._transactions.settings_changed()

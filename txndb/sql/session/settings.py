@@ -212,6 +212,8 @@ class Settings:
         """The values that SET LOCAL replaced, which are restored at the end of the transaction."""
         self.reset_names: dict[str, StoredValue] = {}
         """Counts the custom names that only `replaced` has, because SET LOCAL has reset them."""
+        self._custom_names: dict[str, StoredValue] = {}
+        """Counts the custom names that stay known without a value (`PostgresVersion.keeps_custom_settings`)."""
         self._reported = _REPORTED[SETTINGS[COMPATIBILITY].default]
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
         """Raises unless the session may set a `GUARDED` parameter."""
@@ -225,9 +227,11 @@ class Settings:
         if key in self.defaults:
             return self.defaults[key]
         parameter = SETTINGS.get(key)
-        if parameter is None:
+        if parameter is not None:
+            return parameter.default
+        if key not in self._custom_names:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
-        return parameter.default
+        return ""
 
     def adopt_postgres_version(self) -> PostgresVersion:
         """Complete the defaults at login with those that `txndb.compatibility` selects, and return its version."""
@@ -277,11 +281,18 @@ class Settings:
         if key in GUARDED:
             must_be_session_setting(key)
             self.permit(key, value)
+        self.keep_name(name)
         if value is None:
-            _settable_parameter(name)
             self.values.pop(key, None)
         else:
             self.values[key] = self._counted(key, self.check(name, value))
+
+    def keep_name(self, name: str) -> None:
+        """Raise unless a parameter can be set. If it is a custom one, remember its name as the mode demands."""
+        key = name.lower()
+        is_new = _settable_parameter(name) is None and key not in self._custom_names
+        if is_new and POSTGRES_VERSIONS[self.get(COMPATIBILITY)].keeps_custom_settings:
+            self._custom_names[key] = self._counted(key, "")
 
     def _counted(self, key: str, text: str) -> StoredValue:
         if self.holdings is None or (len(text) <= UNCOUNTED_CHARS_MAX and key in SETTINGS):

@@ -90,13 +90,17 @@ class Semantics(NamedTuple):
         return BY_MAJOR[self.major]
 
     @property
-    def is_infinite_interval_invalid(self) -> bool:
-        """Whether 'infinity' must stay invalid input, because an index may hold what an error handler made of it."""
-        return self.is_stored and not self.postgres.has_infinite_intervals
+    def keeps_older_input(self) -> bool:
+        """Whether input is read as before cluster version 17.
+
+        Infinite intervals and rare spellings then stay invalid, because an index may hold what an error handler made of
+        them.
+        """
+        return self.is_stored and self.postgres is POSTGRES_15
 
     @property
     def reads_infinite_intervals(self) -> bool:
-        return self.is_upgraded and not self.is_infinite_interval_invalid
+        return self.is_upgraded and not self.keeps_older_input
 
 
 ScanTarget = tuple[int, int]

@@ -42,18 +42,30 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """`ts_headline` starts from the shortest passage that matches, instead of the first word of the query in the
     text.
     """
+    has_strict_datetime_input: bool = False
+    """`ago` may only end an interval, and `infinity` may not be combined with a time or a zone."""
     has_system_user: bool = False
     """`system_user` is the authentication method and identity, instead of the role's name."""
     restrict_has_own_sqlstate: bool = False
     """A violated RESTRICT of a foreign key raises 23001, instead of 23503."""
     has_strict_copy_end_marker: bool = False
-    r"""In COPY, `\.` is data in the CSV format, instead of ending the input."""
+    r"""In COPY, `\.` is data in the CSV format, and must be alone on its line in the text format."""
     lo_open_checks_read_only: bool = False
     """A read-only transaction cannot open a large object for writing. Otherwise only the write fails."""
     vacuum_includes_children: bool = False
     """VACUUM and ANALYZE include a table's inheritance children, unless ONLY is given."""
     has_revised_stems: bool = False
     """A new database has PostgreSQL 18's stems in text search."""
+    keeps_custom_settings: bool = False
+    """A custom setting that the session has set or reset reads as the empty string afterwards, instead of being
+    unknown.
+    """
+    triggers_keep_queuing_role: bool = False
+    """An AFTER trigger, even a deferred one, runs as the role that made the change, instead of the role that is
+    active when it fires.
+    """
+    renames_taken_cursors: bool = False
+    """If the name of a bound PL/pgSQL cursor is taken, OPEN generates another, instead of raising 42P03."""
     has_virtual_columns: bool = False
     """A new generated column without STORED is virtual. Otherwise it is stored, with a warning. Sessions of both
     modes can read both kinds.
@@ -66,6 +78,12 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """NOT NULL constraints have rows in `pg_constraint`, and are inherited like checks. Otherwise a name that is
     taken gives way to the default one, and DROP CONSTRAINT IF EXISTS skips them.
     """
+    children_match_generation: bool = False
+    """A column of a partition or inheritance child may be generated only if its parent's is."""
+    refuses_unlogged_partitioned_tables: bool = False
+    """A partitioned table cannot be UNLOGGED."""
+    primary_keys_need_distinct_nulls: bool = False
+    """An index with NULLS NOT DISTINCT cannot become a primary key."""
     partitions_share_identity: bool = False
     """A new partition shares its parent's identity columns, and cannot have its own."""
     has_built_in_templates: bool = False

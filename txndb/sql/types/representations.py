@@ -17,7 +17,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import paced, pause
-from txndb.sql.types import bits, lsn, macaddr, network, tid
+from txndb.sql.types import bits, lsn, macaddr, network, spellings, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime import parse as dateparse
@@ -29,6 +29,7 @@ from txndb.sql.types.numeric import decimals, money, notation
 from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, NAN, SCALE_MAX, from_digits
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors
+from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.whitespace import BLANKS
 
 Parser = Callable[[str, EvalContext], Datum]
@@ -139,9 +140,13 @@ def parse_bool(text: str, ctx: EvalContext) -> bool:
     invalid_syntax("boolean", text)
 
 
-def _special_float(type_name: str, text: str) -> float:
+def _special_float(
+    type_name: str, text: str, ctx: EvalContext, parse: Callable[[str, EvalContext], float]
+) -> float:
     word = text.strip(BLANKS).lower()
     if not _FLOAT_SPECIAL.fullmatch(word):
+        if spellings.may_respell(text, ctx) and (usual := spellings.usual_float(text)) != text:
+            return parse(usual, ctx)
         invalid_syntax(type_name, text)
     return float("nan" if "nan" in word else word)  # NaN has no sign
 
@@ -149,7 +154,7 @@ def _special_float(type_name: str, text: str) -> float:
 def parse_float(text: str, ctx: EvalContext) -> float:
     """Parse a FLOAT8. Raise 22003 on overflow or underflow."""
     if _FLOAT.match(text) is None:
-        return _special_float("double precision", text)
+        return _special_float("double precision", text, ctx, parse_float)
     value = float(text)
     if value in (float("inf"), float("-inf")) or (value == 0 and _has_nonzero_digit(text)):
         raise sql_error(
@@ -165,7 +170,7 @@ def _has_nonzero_digit(text: str) -> bool:
 def parse_float4(text: str, ctx: EvalContext) -> float:
     """Parse a FLOAT4, rounding to single precision."""
     if _FLOAT.match(text) is None:
-        return _special_float("real", text)
+        return _special_float("real", text, ctx, parse_float4)
     value = toward_exact(float(text), text)
     if abs(value) >= _FLOAT4_MAX or (abs(value) <= _FLOAT4_TINY and _has_nonzero_digit(text)):
         raise sql_error(
@@ -488,11 +493,15 @@ def _plain(parse: Callable[[str], Datum]) -> Parser:
 
 def _integer(name: str, packer: struct.Struct) -> Representation:
     parse = _int_parser(name, 8 * packer.size, wraps=packer is _UINT4)
+    if packer is _UINT4:
+        parse = with_rare_spellings(parse, spellings.usual_oid)
     return Representation(ValueKind.INT, packer.size, parse, str, packer.pack, struct_decoder(packer, name))
 
 
 def _address(*, cidr: bool) -> Representation:
-    parse = _plain(network.parse_cidr if cidr else network.parse_inet)
+    parse = with_rare_spellings(
+        _plain(network.parse_cidr if cidr else network.parse_inet), spellings.usual_address
+    )
     key = network.order_key
     return _string(parse, None, network.encoder(cidr=cidr), network.decoder(cidr=cidr), key, ("str", key))
 
@@ -566,7 +575,7 @@ TIMESTAMPTZ: Final = Representation(
 INTERVAL: Final = Representation(
     ValueKind.INTERVAL,
     16,
-    lambda text, ctx: interval.checked_input(interval.parse_interval(text), ctx),
+    interval.interval_parser(),
     interval.format_interval,
     _encode_interval,
     _decode_interval,
@@ -585,7 +594,12 @@ JSONPATH: Final = _string(
     _plain(jsonpath.canonical), None, _versioned, lambda data: jsonpath.canonical(decode_utf8(data[1:]))
 )
 TSVECTOR: Final = _string(
-    lambda text, ctx: vectors.canonical(parse_text_value(text, ctx)), None, vectors.encode, vectors.decode
+    with_rare_spellings(
+        lambda text, ctx: vectors.canonical(parse_text_value(text, ctx)), spellings.usual_tsvector
+    ),
+    None,
+    vectors.encode,
+    vectors.decode,
 )._replace(order=vectors.order_key, key=("bytes", vectors.order_key))
 TSQUERY: Final = _string(
     lambda text, ctx: queries.make(queries.parse(parse_text_value(text, ctx))), queries.show, queries.encode

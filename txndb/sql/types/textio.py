@@ -15,6 +15,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.types import spellings
 from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
     BOOL,
@@ -67,6 +68,7 @@ from txndb.sql.types.representations import (
 )
 from txndb.sql.types.search.configurations import NAMES as SEARCH_NAMES
 from txndb.sql.types.search.configurations import built_in_oid
+from txndb.sql.types.spellings import with_rare_spellings
 
 INPUT_ERRORS: Final = ("22", "23", "3F", "42")
 """The classes of the errors by which a type rejects its input: bad data, a domain's constraint, or an unknown name."""
@@ -108,7 +110,9 @@ def _array_parser(array: SqlType) -> Parser:
     parse_element = text_parser(type_by_oid(array.element))
     if array.is_vector:
         return lambda text, ctx: parse_vector(text, lambda item: parse_element(item, ctx))
-    return lambda text, ctx: parse_array(text, lambda item: parse_element(item, ctx))
+    return with_rare_spellings(
+        lambda text, ctx: parse_array(text, lambda item: parse_element(item, ctx)), spellings.usual_array
+    )
 
 
 def text_parser(sql_type: SqlType) -> Parser:
@@ -118,7 +122,7 @@ def text_parser(sql_type: SqlType) -> Parser:
         return base
     if sql_type.oid == INTERVAL.oid:
         # The modifier also gives the unit of a bare number, as in INTERVAL '5' DAY.
-        return lambda text, ctx: interval.checked_input(interval.parse_interval(text, sql_type.typmod), ctx)
+        return interval.interval_parser(sql_type.typmod)
     apply = typmod_applier(sql_type, explicit=False)
     if apply is None:
         return base

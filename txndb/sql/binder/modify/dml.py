@@ -233,7 +233,7 @@ class DmlBinder:
         places = target_places(query, len(plan.columns))
         self._check_width(places, targets, node)
         types = [TEXT if node.parts and node.parts[at] else column_type(c) for at, c in enumerate(targets)]
-        plan = self.queries.coerce_unknown_outputs(plan, types)
+        plan = self.queries.coerce_unknown_outputs(plan, types, Coercion.ASSIGNMENT)
         exprs = self.queries.exprs(Scope(), "INSERT")
         values = [(at, *pair) for at, pair in enumerate(zip(plan.columns, places, strict=True))]
         return Project(

@@ -269,7 +269,9 @@ class QueryBinder:
         bind = self.bind_query if query is body else self._bind_body
         return bind(query, scope.sibling(), keep_unknown=True)
 
-    def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
+    def coerce_unknown_outputs(
+        self, plan: Logical, types: list[SqlType], context: Coercion = Coercion.IMPLICIT
+    ) -> Logical:
         """Give the plan's untyped output columns a type, as for the literal in `INSERT INTO t SELECT '1'`.
 
         A constant or parameter gets its column's entry in `types`. Any other untyped value becomes text.
@@ -288,7 +290,7 @@ class QueryBinder:
                     self.st,
                     expr,
                     type_.base if known else TEXT,
-                    Coercion.IMPLICIT if known else Coercion.EXPLICIT,
+                    context if known else Coercion.EXPLICIT,
                 )
                 cols[i] = self.st.new_col(exprs[i].type, cols[i].name)
         return Project(tuple(cols), below, tuple(exprs))

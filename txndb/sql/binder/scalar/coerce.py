@@ -23,7 +23,7 @@ from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import type_node
 from txndb.sql.binder.scalar.domains import base_type, find_domain
 from txndb.sql.binder.scalar.fields import all_fields, unless_null
-from txndb.sql.binder.scalar.revisions import revised_input_cast
+from txndb.sql.binder.scalar.revisions import revised_input_cast, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import node
@@ -38,13 +38,16 @@ from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import EvalContext, format_text, parse_text
 from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.core import (
+    BPCHAR,
     CUBE,
     INTERVAL,
+    NAME,
     POINT,
     RECORD,
     SEARCH_OIDS,
     TEXT,
     UNKNOWN,
+    VARCHAR,
     SqlType,
     array_of,
     element_of,
@@ -57,6 +60,8 @@ from txndb.sql.types.datetime import interval
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.search.configurations import OLDEST_OIDS, known_since
+
+_WITHOUT_PADDING: Final = (TEXT.oid, VARCHAR.oid, NAME.oid)
 
 
 class LiteralNeededError(Exception):
@@ -210,6 +215,13 @@ def _coerce_unknown(
         return coerce(st, known, target, context, position=position)
     if isinstance(expr, Const) and expr.value is None:
         return Const(target, None)
+    # An implicit cast may only be the default for an untyped value, which must keep its blanks.
+    if (
+        target.oid in _WITHOUT_PADDING
+        and context != Coercion.IMPLICIT
+        and with_national_type(st, expr) is not expr
+    ):
+        return coerce(st, coerce(st, expr, BPCHAR, context), target, context, position=position)
     if isinstance(expr, Untyped) and target.typmod >= 0 and target.oid != INTERVAL.oid:
         # A second cast applies the modifier, so that its error has no position.
         return coerce(st, coerce(st, expr, target.base, context), target, context, position=position)

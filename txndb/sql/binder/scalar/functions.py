@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -25,7 +26,7 @@ from txndb.sql.binder.scalar.collations import (
     under_collation,
     with_derived_collation,
 )
-from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics
+from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.definitions import Node
@@ -117,7 +118,7 @@ def literal(node: ast.Literal) -> Expr:
         case "boolean":
             return Const(BOOL, value)
         case "string":
-            return Untyped(UNKNOWN, value, node.pos)
+            return Untyped(UNKNOWN, value, node.pos, node.is_national)
         case "null":
             return Const(UNKNOWN, None)
     return Const(BIT, bits.parse(str(node.value)))
@@ -188,8 +189,26 @@ def make_range(st: BindContext, stored: TypeDesc, args: list[Expr]) -> Call:
     return _call(st, args, resolve_constructor(stored.name, types, type_by_oid(stored.oid), actual))
 
 
+def _with_nationals(
+    st: BindContext, args: list[Expr], resolve: Callable[[list[SqlType]], object]
+) -> list[Expr]:
+    """Cast the literals N'…' among some arguments to character, unless `resolve` then fails for their types."""
+    if not any(isinstance(arg, Untyped) and arg.is_national for arg in args):
+        return args
+    types = [with_national_type(st, arg).type for arg in args]
+    try:
+        resolve(types)
+    except SqlError:
+        return args
+    return [coerce(st, arg, type_, Coercion.IMPLICIT) for arg, type_ in zip(args, types, strict=True)]
+
+
 def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
     """Bind an operator and coerce its operands."""
+    if left is not None and left.type.category in "SX" and right.type.category in "SX":
+        left, right = _with_nationals(
+            st, [left, right], lambda types: builtin.resolve_operator(name, types[0], types[1])
+        )
     if left is not None and (left.type.oid >= RANGE_TYPES or right.type.oid >= RANGE_TYPES):
         found = builtin.resolve_operator(name, left.type, right.type, _user_ranges(st, (left, right)))
     else:
@@ -267,6 +286,8 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
     As in PostgreSQL, two or more items without columns are coerced to a common type. If `arg` compares as that type
     too, they become a single hashed test.
     """
+    if arg.type.category == "S":
+        items = _with_nationals(st, items, lambda types: common_type([arg.type, *types], "IN"))
     constants = [item for item in items if not columns_of(item)]
     if len(constants) < 2:
         return (), items
@@ -332,6 +353,8 @@ def make_function(
         if found.columns:
             raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
         return _catalog_call(st, name, args, found)
+    if not variadic:
+        args = _with_nationals(st, args, lambda types: builtin.resolve_function(name, types))
     actual = [arg.type for arg in args]
     if variadic:
         function = builtin.resolve_variadic(name, actual)
@@ -576,6 +599,16 @@ def defined_rows(
     return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
 
 
+class _LazyRows:
+    """The rows of a call, which are computed anew whenever they are read."""
+
+    def __init__(self, fn: Callable[..., Datum], *values: Datum) -> None:
+        self._compute = partial(fn, *values)
+
+    def __iter__(self) -> Iterator[tuple[Datum, ...]]:
+        return iter(self._compute())
+
+
 def bind_set(
     st: BindContext, call: ast.FunctionCall, given: list[Expr], position: int
 ) -> tuple[str, tuple[Expr, ...], Results]:
@@ -596,7 +629,7 @@ def bind_set(
             rows.fn is not function.fn
         ):  # By its name, the executor would find the function without its revision.
             listed = msgspec.structs.replace(
-                rows, type=RECORD, fn=lambda *values: list(rows.fn(*values)), volatility="s"
+                rows, type=RECORD, fn=partial(_LazyRows, rows.fn), volatility="s"
             )
             return CATALOG_ROWS, (listed,), columns
     return name, args, columns

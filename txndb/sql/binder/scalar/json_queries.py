@@ -26,7 +26,9 @@ from txndb.sql.binder.scalar.json_syntax import (
     returning,
     word_of,
 )
-from txndb.sql.binder.scalar.revisions import reads_input_unlike_stored, with_bound_semantics
+from txndb.sql.binder.scalar.revisions import (
+    with_json_semantics,
+)
 from txndb.sql.binder.scope import BindsExprs
 from txndb.sql.functions import json_build
 from txndb.sql.functions.json_queries import EMPTY, FAILED, Passing, QueryFunction
@@ -195,12 +197,12 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
         RECORD,
         name,
         args,
-        with_bound_semantics(binder.st, partial(function, passing)),
+        partial(function, passing),
         strict=False,
         volatility="i" if is_immutable else "s",
         needs="session",
-        is_unlike_stored=reads_input_unlike_stored(binder.st, target.type),
     )
+    evaluated = with_json_semantics(binder.st, evaluated, target.type)
     outcome = Call(INT4, "outcome", (Operand(RECORD),), itemgetter(0), "{0}[0]")
     value = Call(target.type, "value", (Operand(RECORD),), itemgetter(1), "{0}[1]")
     return Let(

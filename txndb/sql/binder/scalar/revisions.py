@@ -15,12 +15,25 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.functions.definition import Function, Implementation, RevisionScope
-from txndb.sql.plan.expr import Const, Expr, Untyped
+from txndb.sql.plan.expr import Call, Const, Expr, Untyped
 from txndb.sql.types.casts import Cast
 from txndb.sql.types.context import EvalContext, Semantics, call_as_stored
-from txndb.sql.types.core import INTERVAL, SqlType, element_of
+from txndb.sql.types.core import (
+    BPCHAR,
+    CIDR,
+    FLOAT4,
+    FLOAT8,
+    INET,
+    INTERVAL,
+    OID,
+    TSVECTOR,
+    XID,
+    SqlType,
+    element_of,
+)
 from txndb.sql.types.postgres_versions import BY_MAJOR, PostgresVersion
 from txndb.sql.types.textio import text_parser
 
@@ -59,11 +72,28 @@ def with_bound_semantics(st: BindContext, fn: Implementation) -> Implementation:
     return partial(call_as_stored, stored_version(st).major, fn) if st.binds_definition else fn
 
 
-def reads_input_unlike_stored(st: BindContext, target: SqlType) -> bool:
-    """Whether this statement accepts input of a type that is invalid in a stored definition."""
-    if (target.element or target.oid) != INTERVAL.oid or st.binds_definition:
-        return False
-    return not stored_version(st).has_infinite_intervals
+def with_json_semantics(st: BindContext, call: Call, target: SqlType) -> Call:
+    """Adapt a call of JSON_VALUE or the like, which turns invalid input of the type `target` into another value.
+
+    An immutable call reads input as a stored definition does, so that it can match an index. For intervals, it matters
+    more that a statement reads 'infinity'.
+    """
+    postgres = stored_version(st)
+    if not st.binds_definition and (target.element or target.oid) == INTERVAL.oid:
+        is_alike = postgres.has_infinite_intervals and postgres is st.context.semantics.postgres
+        return replace(call, is_unlike_stored=not is_alike)
+    if call.volatility == "i":
+        return (
+            replace(call, fn=partial(call_as_stored, postgres.major, call.fn))
+            if _reads_semantics(target)
+            else call
+        )
+    return replace(call, fn=with_bound_semantics(st, call.fn))
+
+
+def _reads_semantics(target: SqlType) -> bool:
+    """Whether the input function of a type that needs no session depends on `Semantics`."""
+    return bool(target.element) or target.base in (CIDR, FLOAT4, FLOAT8, INET, INTERVAL, OID, TSVECTOR, XID)
 
 
 def revised_input_cast(st: BindContext, text: Expr, target: SqlType, cast: Cast) -> Cast:
@@ -71,13 +101,33 @@ def revised_input_cast(st: BindContext, text: Expr, target: SqlType, cast: Cast)
     element = element_of(target) or target
     if element.category in "DRC" and cast.fn and cast.needs and not isinstance(text, Untyped):
         return replace(cast, fn=with_bound_semantics(st, cast.fn))
-    if element.oid != INTERVAL.oid or cast.fn is None:
+    if cast.fn is None or cast.needs or not _reads_semantics(target):
         return cast
     semantics = st.context.semantics
     if st.binds_definition:  # It cannot catch the error, so no stored value relies on that.
         semantics = Semantics(is_upgraded=semantics.is_upgraded)
-    if semantics.reads_infinite_intervals:
+    if semantics == Semantics() or not (semantics.keeps_older_input or element.oid == INTERVAL.oid):
         return cast
-    parse = text_parser(target)
+    # The cast parses without a session, and may accept more than these semantics allow.
+    check = text_parser(target if target.oid == INTERVAL.oid else target.base)
     context = EvalContext(semantics=semantics)
-    return replace(cast, fn=lambda value: parse(value, context))
+    convert = cast.fn
+
+    def convert_checked(value: str) -> Datum:
+        check(value, context)
+        return convert(value)
+
+    return replace(cast, fn=convert_checked, source=None)
+
+
+def with_national_type(st: BindContext, expr: Expr) -> Expr:
+    """Give a literal N'…' with trailing blanks the type character, and return any other expression as it is.
+
+    Such a literal starts out untyped, unlike in PostgreSQL, because earlier releases accept it for every type.
+    """
+    if not (isinstance(expr, Untyped) and expr.is_national and expr.value.endswith(" ")):
+        return expr
+    # Without a session, this is a definition that an earlier release stored as text.
+    if st.context.semantics.keeps_older_input or st.info.attached_backend is None:
+        return expr
+    return Const(BPCHAR, expr.value)

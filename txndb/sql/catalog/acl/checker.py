@@ -124,6 +124,15 @@ class AclChecker:
             for one in role.memberships
         )
 
+    def may_use_admin(self, role_id: int) -> bool:
+        """Whether this role, or one to which it may SET ROLE, holds or inherits the option ADMIN on a role."""
+        return self.superuser or any(
+            one.admin and one.role_id == role_id
+            for settable_id in self._reached(lambda membership, member: membership.may_set)
+            for holder in self.of(settable_id)._reached(Membership.is_inherited_by).values()
+            for one in holder.memberships
+        )
+
     def has_attribute(self, name: str) -> bool:
         """Return whether the role is a superuser or has the attribute `name`, such as "createdb". Attributes are not
         inherited.

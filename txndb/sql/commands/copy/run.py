@@ -82,7 +82,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             )
         columns = {c.name: column_type(c) for c in table.columns if not c.hidden}
         layout = layout_of(node, session.context.settings.get("client_encoding"), names, tuple(columns))
-        layout = replace(layout, has_csv_end_marker=not info.postgres.has_strict_copy_end_marker)
+        layout = replace(layout, has_strict_end_marker=info.postgres.has_strict_copy_end_marker)
         column_types = [columns[name] for name in names]
         reader: RowReader | BinaryReader
         if layout.binary:

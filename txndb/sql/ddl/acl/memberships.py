@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, ROOT_ROLE_ID, Membership, RoleDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
@@ -50,7 +51,7 @@ def _grantor(c: DdlContext, role: RoleDesc, node: GrantRole) -> int:
         may.must_be_superuser("alter superusers")
     if not c.info.postgres.createrole_needs_admin:
         grantor = find_role(c, node.grantor if node.gives and node.grantor is not None else CURRENT_USER)
-        if not (may.has_attribute("createrole") or may.administers(role.id)):
+        if not (may.has_attribute("createrole") or may.may_use_admin(role.id)):
             raise _needs_admin(role)
         if grantor.id != c.info.role_id:
             may.must_be_superuser("set grantor")
@@ -119,6 +120,9 @@ def add_member(
         )
     old = _grants_by(c, role, member, grantor_id)
     new = [_with_options(one, member, options) for one in old or [Membership(role.id)]]
+    if options.get("inherit") is False and c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
+        # In the mode postgres15, ALTER ROLE … INHERIT would change a grant that follows the member's attribute.
+        new = [replace(one, inherit=False) for one in new]
     if new == old:
         c.note(f'role "{member.name}" is already a member of role "{role.name}"')
     else:

@@ -95,7 +95,11 @@ def _with_own(
             SqlState.INVALID_COLUMN_DEFINITION,
             f'column "{own.name}" is generated in the parent, and cannot have a default or another kind of generation',
         )
-    if own.generated and not handed.generated and (partition or own.is_computed_on_read):
+    if (
+        own.generated
+        and not handed.generated
+        and (partition or own.is_computed_on_read or c.info.postgres.children_match_generation)
+    ):
         raise sql_error(
             SqlState.INVALID_COLUMN_DEFINITION, f'column "{own.name}" is not generated in the parent'
         )
@@ -181,7 +185,8 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
                 message = f'the not-null constraint on column "{name}" of the child table is NO INHERIT or NOT VALID'
                 raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message)
         # A query on the parent would read NULL from a column that is virtual only in the child.
-        if (column.generated or own.is_computed_on_read) and _generation(own) != _generation(column):
+        must_match = column.generated or own.is_computed_on_read or c.info.postgres.children_match_generation
+        if must_match and _generation(own) != _generation(column):
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH,
                 f'column "{name}" in child table must be generated as in the parent',

@@ -41,7 +41,7 @@ def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
 
 def constant_string(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     ctx.constant_positions.append(pos)
-    return ast.Literal("string", token.value, pos=pos)
+    return ast.Literal("string", token.value, is_national=ctx.sql[token.start] in "nN", pos=pos)
 
 
 def constant_bit(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:

@@ -121,6 +121,8 @@ class Literal(Expr, frozen=True, eq=False):
 
     kind: Lit["integer", "numeric", "string", "bit", "boolean", "null"]
     value: int | Decimal | str | bool | None
+    is_national: bool = False
+    """Whether a string was written as N'…'."""
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Literal):

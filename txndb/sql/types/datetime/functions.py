@@ -421,8 +421,7 @@ def make_date(year: int, month: int, day: int) -> int:
 
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, second: float) -> int:
     days = make_date(year, month, day)
-    is_end_of_day = (hour, minute, second) == (24, 0, 0)
-    if not (is_end_of_day or (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60)):
+    if not (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60):
         raise sql_error(
             SqlState.DATETIME_FIELD_OVERFLOW,
             f"time field value out of range: {hour}:{minute:02d}:{second:02g}",

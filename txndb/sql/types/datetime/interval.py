@@ -13,15 +13,18 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Callable
 from decimal import ROUND_HALF_EVEN, Decimal
 from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.types import spellings
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
+from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
 
@@ -64,7 +67,7 @@ def checked_input(value: Interval, ctx: EvalContext) -> Interval:
     """Return an interval that was read, unless it is infinite and the context does not allow that."""
     if not infinite_sign(value) or ctx.semantics.reads_infinite_intervals:
         return value
-    if ctx.semantics.is_infinite_interval_invalid:
+    if ctx.semantics.keeps_older_input:
         raise sql_error(
             SqlState.INVALID_DATETIME_FORMAT,
             f'invalid input syntax for type interval: "{format_interval(value)}"',
@@ -137,7 +140,7 @@ _TOKEN: Final = re.compile(
 )
 _CHARACTERS_MAX: Final = 256
 """The length limit of an interval literal. It is the size of PostgreSQL's buffer (src/backend/utils/adt/datetime.c)."""
-_ISO_PART: Final = re.compile(rf"({_NUMBER}(?:E[+-]?[0-9]{{1,3}})?)([YMWDHS])", re.ASCII)
+_ISO_PART: Final = re.compile(rf"({_NUMBER})([YMWDHS])", re.ASCII)
 
 # bit positions of the fields in an INTERVAL's typmod (PostgreSQL's INTERVAL_MASK) and the unit each means
 _FIELD_BITS: Final = (("second", 12), ("minute", 11), ("hour", 10), ("day", 3), ("month", 1), ("year", 2))
@@ -220,11 +223,21 @@ def _rounded(value: Decimal) -> int:
     return int(value.to_integral_value(ROUND_HALF_EVEN))
 
 
-def parse_interval(text: str, typmod: int = -1) -> Interval:
+def interval_parser(typmod: int = -1) -> Callable[[str, EvalContext], Interval]:
+    """Return the input function for intervals with a type modifier."""
+
+    def parse(text: str, ctx: EvalContext) -> Interval:
+        is_strict = ctx.semantics.postgres.has_strict_datetime_input
+        return checked_input(parse_interval(text, typmod, is_strict=is_strict), ctx)
+
+    return with_rare_spellings(parse, spellings.usual_interval)
+
+
+def parse_interval(text: str, typmod: int = -1, *, is_strict: bool = False) -> Interval:
     """Return the value of an INTERVAL literal. Raise 22007 when malformed, 22008/22015 when out of range."""
     body = text.strip(BLANKS)
     try:
-        if len(body) > _CHARACTERS_MAX:
+        if len(body) > _CHARACTERS_MAX or (is_strict and body.lower().partition("ago")[2].strip(" ,@")):
             raise ValueError(text)
         if infinite := _INFINITIES.get(body.lower().lstrip("@ ").replace("- ", "-").replace("+ ", "+")):
             return infinite

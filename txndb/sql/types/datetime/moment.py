@@ -88,7 +88,6 @@ class ParsedDateTime:
         self._order = order
         self._clock = clock
         self._session = session
-        self._is_summer = False
         self._date: dict[str, str] = {}
         self._month_named = False
         self._era = self._half_day = ""
@@ -239,15 +238,10 @@ class ParsedDateTime:
         elif word == "allballs":
             self._set_time(0, 0, 0, "")
             self._set_zone(0)
-        elif word == "dst" and not self._is_summer:
-            self._is_summer = True
         elif not _NOISE.fullmatch(word):
             self._set_zone(own_abbreviations(self._session).get(word) or find_zone(token))
 
     def _finish(self) -> None:
-        if self._is_summer:
-            east = self.zone.fixed if isinstance(self.zone, Zone) else self.zone
-            self.zone = self.bad() if east is None else east + 3600
         if self._half_day:
             hour, rest = divmod(self.time_us or 0, HOUR_US)
             if hour > 12:

@@ -7,10 +7,12 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.types import spellings
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
+from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.zonenames import CHANGING
 from txndb.sql.types.zones import Zone, own_abbreviations
 
@@ -20,6 +22,17 @@ _ISO_STAMP: Final = re.compile(
     r"(?:(Z)|([+-])([0-9]{2})(?::?([0-9]{2}))?)?\Z",
     re.ASCII,
 )
+
+
+def _read(text: str, what: str, ctx: EvalContext, *, clock: bool = False) -> ParsedDateTime:
+    def parse(spelled: str, _ctx: EvalContext) -> ParsedDateTime:
+        return ParsedDateTime(spelled, what, ctx.styles.order, session=ctx.abbreviation_zone, clock=clock)
+
+    moment = with_rare_spellings(parse, spellings.usual_time if clock else spellings.usual_moment)(text, ctx)
+    has_time_or_zone = moment.time_us is not None or moment.zone is not None
+    if has_time_or_zone and "infinity" in moment.special and ctx.semantics.postgres.has_strict_datetime_input:
+        moment.bad()
+    return moment
 
 
 def _special_local(word: str, ctx: EvalContext) -> int:
@@ -43,7 +56,7 @@ def parse_date(text: str, ctx: EvalContext) -> int:
         day = int(match[3])
         if year and 1 <= month <= 12 and 1 <= day <= calendar.month_days(year, month):
             return calendar.days_of(year, month, day)
-    moment = ParsedDateTime(text, "date", ctx.styles.order, session=ctx.abbreviation_zone)
+    moment = _read(text, "date", ctx)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_DAYS
     if moment.special:
@@ -82,7 +95,7 @@ def parse_timestamp(text: str, ctx: EvalContext) -> int:
     match = _ISO_STAMP.match(text)
     if match is not None and (local := _iso_fields(match)) is not None:
         return local
-    moment = ParsedDateTime(text, "timestamp", ctx.styles.order, session=ctx.abbreviation_zone)
+    moment = _read(text, "timestamp", ctx)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special:
@@ -99,7 +112,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
             offset = int(match[10]) * 3600 + int(match[11] or 0) * 60
             return local + (offset if match[9] == "-" else -offset) * SECOND_US
         return local if match[8] else local - ctx.zone.offset_of_local(local) * SECOND_US
-    moment = ParsedDateTime(text, "timestamp with time zone", ctx.styles.order, session=ctx.abbreviation_zone)
+    moment = _read(text, "timestamp with time zone", ctx)
     if moment.special == "epoch":
         return -calendar.UNIX_EPOCH_US
     if moment.special == "now":
@@ -117,7 +130,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
 
 def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
     """Parse a TIME or TIMETZ literal into the time of day and the offset in seconds east, which is None if absent."""
-    moment = ParsedDateTime(text, what, ctx.styles.order, session=ctx.abbreviation_zone, clock=True)
+    moment = _read(text, what, ctx, clock=True)
     if moment.special == "now":
         return _special_local("now", ctx) % DAY_US, None
     if moment.special or moment.time_us is None:

@@ -70,9 +70,13 @@ def known_since(oid: int) -> int:
 
 
 def built_in_oid(kind: str, text: str) -> int | None:
-    """Return the oid of the object in pg_catalog that a regconfig's or regdictionary's text names, if any."""
+    """Return the oid of the object in pg_catalog that a regconfig's or regdictionary's text names, if any.
+
+    An Estonian one needs its schema, because a user's object of that name takes precedence.
+    """
     parts = [part[1:-1] if part[:1] == part[-1:] == '"' else part.lower() for part in text.split(".", 2)]
-    return _OIDS[kind].get(parts[-1]) if parts[:-1] in ([], ["pg_catalog"]) else None
+    oid = _OIDS[kind].get(parts[-1]) if parts[:-1] in ([], ["pg_catalog"]) else None
+    return None if oid in ESTONIAN_OIDS and len(parts) == 1 else oid
 
 
 def built_in_mappings(oid: int) -> dict[str, tuple[int, ...]]:
