@@ -5,6 +5,8 @@ Each case changes the rows and then the schema after a snapshot was taken. The q
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from tests.support.sql.harness import Database, outcome, run_async
@@ -128,6 +130,26 @@ def test_replaced_storage_is_read_at_read_committed_and_refused_under_snapshot_i
 @pytest.mark.parametrize(("change", "query"), OTHER_COLUMNS)
 def test_table_without_a_former_form_is_refused(change, query):
     assert outcomes(change, query) == dict.fromkeys(READERS, "40001") | {"read only": "same"}
+
+
+@pytest.mark.parametrize(
+    "change", ["CREATE INDEX CONCURRENTLY ON t (v)", "ALTER TABLE t ALTER v TYPE numeric"]
+)
+def test_delete_at_read_committed_keeps_the_rows_that_its_function_finds(change):
+    async def scenario():
+        deleter, writer = await open_sessions(
+            2, f"{SCHEMA}; {stable_function('SELECT count(*) FROM t WHERE v = 1')}"
+        )
+        await run(writer, "SELECT pg_advisory_lock(1)")
+        paused = "CASE WHEN pg_advisory_xact_lock_shared(k)::text = '' THEN answer() = '0' END"
+        deletion = asyncio.create_task(run(deleter, f"BEGIN; DELETE FROM heap WHERE {paused} RETURNING k"))
+        while not await run(writer, "SELECT 1 FROM pg_locks WHERE NOT granted"):
+            assert not deletion.done()
+            await asyncio.sleep(0)
+        assert await run(writer, f"{change}; SELECT pg_advisory_unlock(1)") == [["t"]]
+        return await deletion
+
+    assert run_async(scenario()) == []
 
 
 def after_snapshot(change, sql, setup=SCHEMA):

@@ -13,7 +13,18 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 from msgspec.structs import replace
 
+from txndb.errors import RetryError
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc
+
+
+class NewerTableError(RetryError):
+    """A function needs a table that has no readable form at the snapshot of its READ COMMITTED statement."""
+
+    def __init__(self, table_name: str) -> None:
+        super().__init__(
+            f'table "{table_name}" was created or rewritten after the statement began',
+            hint="Retry the transaction.",
+        )
 
 
 class NewerFacts(msgspec.Struct, frozen=True, kw_only=True):

@@ -140,6 +140,7 @@ class StatementState:
         """Stored keys that the statement's foreign key checks have already found and locked."""
         self.restarts = 0
         """How often the statement has restarted with a new snapshot at READ COMMITTED (rule K11)."""
+        self.may_restart = False
         self.takes_arrow = False
         """Whether the caller accepts the whole result as one Arrow table (`ArrowRows`), instead of lists of tuples."""
         self.usage: Reservation | None = None

@@ -32,12 +32,14 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.without_effect import is_setting_without_effect
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.read_committed import RestartStatementError
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import PlannedStatement, converter
@@ -191,7 +193,12 @@ class CallStack:
     def plan(self, source: Source) -> PlannedStatement:
         """Return a statement's plan, ready to run."""
         adapt = None if self.snapshot is None else self.snapshot.adapt
-        _, found = wait(self.session.planner.planned(source, self.block, adapt))
+        try:
+            _, found = wait(self.session.planner.planned(source, self.block, adapt))
+        except NewerTableError:
+            if self.snapshot is not None and self.snapshot.may_restart:
+                raise RestartStatementError from None
+            raise
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
         return PlannedStatement(found, self.context.info)

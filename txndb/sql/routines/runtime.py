@@ -86,7 +86,7 @@ class Routines:
             transactions.current = block
         snapshot = call_stack.snapshot
         if snapshot is None or snapshot.view is not x.view:
-            call_stack.snapshot = SharedSnapshot(x.view, block)
+            call_stack.snapshot = SharedSnapshot(x.view, block, may_restart=x.work.may_restart)
         x.work.watchers = self.watchers
         call_stack.running.append(RunningStatement(x, relations, {}))
         try:

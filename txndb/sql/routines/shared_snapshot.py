@@ -21,10 +21,12 @@ from txndb.txn.api import ReadView
 class SharedSnapshot:
     """The view of a running statement. Other views than that of READ COMMITTED already suit the committed catalog."""
 
-    __slots__ = ("_adapted", "_block", "_first_base", "_first_catalog", "_past", "view")
+    __slots__ = ("_adapted", "_block", "_first_base", "_first_catalog", "_past", "may_restart", "view")
 
-    def __init__(self, view: ReadView, block: Block) -> None:
+    def __init__(self, view: ReadView, block: Block, *, may_restart: bool) -> None:
         self.view = view
+        self.may_restart = may_restart
+        """Whether the statement can start again at a newer snapshot (rule K11)."""
         self._block = block
         self._first_catalog = block.catalog
         self._first_base = block.base

@@ -159,6 +159,7 @@ class Execution:
 
     async def _run_with_restarts(self, work: Work[T], savepoint: SavepointMark | None) -> T:
         mark = StatementMark(self.transactions.context)
+        self.exec_context.work.may_restart = True
         while True:
             try:
                 return await work(self.exec_context)

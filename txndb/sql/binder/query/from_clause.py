@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from txndb.errors import ConcurrentUpdateError, FeatureNotSupportedError, RetryError, sql_error
+from txndb.errors import ConcurrentUpdateError, FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
@@ -42,6 +42,7 @@ from txndb.sql.catalog.descriptors import (
     holds_index_expression,
 )
 from txndb.sql.catalog.inheritance import hierarchy_of, storage_tables_of
+from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
@@ -295,10 +296,7 @@ def _as_of_snapshot(st: BindContext, table: TableDesc, *, only: bool) -> TableDe
     if newer is None:
         return table
     if newer.is_unreadable:
-        raise RetryError(
-            f'table "{table.name}" was created or rewritten after the statement began',
-            hint="Retry the transaction.",
-        )
+        raise NewerTableError(table.name)
     if newer.moved_child_ids and not (only or table.strategy):  # Pruning decides about partitions.
         raise ConcurrentUpdateError(
             f'Table "{table.name}" gained or lost a child after the transaction took its snapshot.'
