@@ -59,6 +59,9 @@ def test_node_can_have_the_setting_and_a_session_cannot_change_it():
 def test_driver_takes_the_setting_as_an_argument():
     with txndb.connect(compatibility="postgres18") as connection:
         assert connection.execute(SHOW).fetchall() == POSTGRES_18
+        assert connection.execute("SHOW txndb.stemmer_version").fetchall() == [("18",)]
+        with pytest.raises(txndb.DataError, match="out of range for Python"):
+            connection.execute("SELECT interval 'infinity'").fetchall()
 
 
 def test_node_with_the_setting_gives_its_first_databases_the_versions_of_that_mode():

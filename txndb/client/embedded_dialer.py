@@ -43,7 +43,8 @@ class _SharedNode:
             platform.check_nodes_can_run()
             from txndb.server.embedded import open_embedded
 
-            self.node: EmbeddedNode = open_embedded(target.path, memory=target.memory)
+            mode = dict(target.settings).get("txndb.compatibility", "")
+            self.node: EmbeddedNode = open_embedded(target.path, memory=target.memory, creator_mode=mode)
         except TxndbError as error:
             raise from_node(error) from error
         self.path = target.path

@@ -61,7 +61,7 @@ from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
-from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS
+from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_15, POSTGRES_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
@@ -105,6 +105,8 @@ class SqlNode:
             compile_program=self.compile_program,
             monotonic_us=time.monotonic_us,
         )
+        self.creator_mode = ""
+        """The compatibility mode in which a new cluster's databases are created, if it is not the node's own."""
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
@@ -170,7 +172,10 @@ class SqlNode:
         async def write(txn: Txn) -> None:
             (version,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
             if version is None:
-                postgres = POSTGRES_VERSIONS[Settings(self.services.settings).get(COMPATIBILITY)]
+                mode = self.creator_mode or Settings(self.services.settings).get(COMPATIBILITY)
+                postgres = POSTGRES_VERSIONS.get(
+                    mode.lower(), POSTGRES_15
+                )  # The login refuses an unknown mode.
                 for key, value in bootstrap_rows(default_versions(postgres, self._node.version_in_use)):
                     txn.put(key, value)
                 await txn.commit()

@@ -81,10 +81,15 @@ class Embedded:
     _running: Final[set[Embedded]] = set()
 
     def __init__(
-        self, path: Path | None, event: Callable[[str], None], memory_bytes: int | None = None
+        self,
+        path: Path | None,
+        event: Callable[[str], None],
+        memory_bytes: int | None = None,
+        creator_mode: str = "",
     ) -> None:
         self._memory = plan_memory(memory_bytes, has_disk=path is not None)
         self._path = path
+        self._creator_mode = creator_mode
         self._event = event
         self._data: DataDir | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -194,6 +199,7 @@ class Embedded:
             node = await self._open_node(environment)
             stack.push_async_callback(self._close_connections)
             stack.push_async_callback(node.close)
+            node.sql.creator_mode = self._creator_mode
             await node.start([], "")
             from txndb.server.pg.listener import PgServer
 
@@ -234,13 +240,18 @@ platform.after_fork_in_child(Embedded.abandon_inherited)
 
 
 def open_embedded(
-    path: str | None, event: Callable[[str], None] = lambda _: None, *, memory: str | None = None
+    path: str | None,
+    event: Callable[[str], None] = lambda _: None,
+    *,
+    memory: str | None = None,
+    creator_mode: str = "",
 ) -> Embedded:
     """Start a node in this process: in memory, or in the directory `path`. Its log lines go to `event`.
 
-    `memory` is a size such as "512MB", and means the same as `--memory`.
+    `memory` is a size such as "512MB", and means the same as `--memory`. `creator_mode` is the compatibility mode in
+    which the databases of a new store are created.
     """
     memory_bytes = parse_size("memory", str(memory)) if memory is not None else None
-    embedded = Embedded(Path(path) if path is not None else None, event, memory_bytes)
+    embedded = Embedded(Path(path) if path is not None else None, event, memory_bytes, creator_mode)
     embedded.start()
     return embedded

@@ -142,7 +142,7 @@ def _run(source: Database, target: Database, options: _Options) -> None:
         if options.compatibility:
             check_may_set_compatibility(target)
         is_new = migration.state() is None
-        start(migration, confirm)
+        start(migration, confirm, adopts_stems=options.compatibility == "postgres18")
         if options.compatibility:
             set_compatibility(target, options.compatibility)
         elif is_new:

@@ -20,7 +20,7 @@ REVISED_FUNCTIONS_SINCE: Final = 16
 REVISED_STEMS_SINCE: Final = 18
 
 
-def version_changes(source: Database, target: Database) -> list[str]:
+def version_changes(source: Database, target: Database, *, adopts_stems: bool) -> list[str]:
     """Return the statement, if one is needed, by which the target computes stored values as the source does."""
     if not target.is_txndb or None in (present := target.rows(_VERSIONS)[0]):
         return []
@@ -29,6 +29,8 @@ def version_changes(source: Database, target: Database) -> list[str]:
     else:
         function_version = "18" if source.major_version >= REVISED_FUNCTIONS_SINCE else "15"
         stemmer_version = "18" if source.major_version >= REVISED_STEMS_SINCE else "15"
+    if not adopts_stems:
+        stemmer_version = present[1]
     if present == (function_version, stemmer_version):
         return []
     name = quote_identifier(target.value("SELECT current_database()"))

@@ -55,8 +55,11 @@ class Report(NamedTuple):
     """The source's tables whose rows are not replicated."""
 
 
-def check(migration: Migration) -> Report:
-    """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail."""
+def check(migration: Migration, *, adopts_stems: bool = False) -> Report:
+    """Print the report. Raise `MigrationError` if the migration cannot start, or would certainly fail.
+
+    The target will get the source's stems if lexemes are copied, or if `adopts_stems` is set.
+    """
     source = migration.source
     target = migration.target
     check_servers(source, target)
@@ -64,7 +67,8 @@ def check(migration: Migration) -> Report:
         raise MigrationError(
             f"the target is not empty: it has the table {min(existing)}", "Create a new database for it."
         )
-    new_versions = version_changes(source, target)
+    copied_lexemes = search_columns(source, list(source.logged_tables()))
+    new_versions = version_changes(source, target, adopts_stems=adopts_stems or bool(copied_lexemes))
     statements = [*new_versions, *dump_schema(source)]
     with trying_schema(target, statements) as refusals:
         _check_roles(refusals)
@@ -85,10 +89,10 @@ def check(migration: Migration) -> Report:
         *_outside_the_dump(source, target),
         *lost_rights(source, target),
     ]
-    click.echo(f"The schema and the rows of {counted(len(tables), 'table')} will be copied.")
     if new_versions and new_versions[0] in accepted:
         click.echo(f"To compute stored values as the source does, the target will get: {new_versions[0]}")
-        print_list("The lexemes in these columns rely on that:", search_columns(source, tables))
+        print_list("The lexemes in these columns rely on that:", copied_lexemes)
+    click.echo(f"The schema and the rows of {counted(len(tables), 'table')} will be copied.")
     print_list("This will not carry over:", losses)
     for heading, lines in warnings.items():
         print_list(heading, lines)
