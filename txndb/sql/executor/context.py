@@ -107,6 +107,7 @@ class StatementState:
         "columnar_us",
         "locked_parents",
         "locks_all_reads",
+        "may_restart",
         "restarts",
         "rows",
         "takes_arrow",
