@@ -125,7 +125,7 @@ class CallStack:
 
     def present_view(self) -> ReadView | None:
         """Return a snapshot of the present if the transaction reads the past, and otherwise None."""
-        return self.context.services.kv.snapshot() if self.block.reads_past else None
+        return self.context.services.kv.snapshot() if self.block.state.reads_past else None
 
     # --- the catalog
 

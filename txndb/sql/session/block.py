@@ -122,7 +122,6 @@ class Block:
         "open_objects",
         "own_ddl",
         "pending_notifies",
-        "reads_past",
         "reads_snapshots",
         "releasing",
         "savepoints",
@@ -160,8 +159,6 @@ class Block:
         """The requested isolation level, or "" if none was requested."""
         self.reads_snapshots = False
         """Whether a read-write transaction reads without locks: at READ COMMITTED, or under snapshot isolation."""
-        self.reads_past = False
-        """Whether the catalog and the rows are those of a past time, to which today's privileges apply (rule S2)."""
         self.has_one_snapshot = False
         """Whether it runs under snapshot isolation, and so takes its snapshot at its first query."""
         self.hidden_indexes: HiddenIndexes | None = None
@@ -496,7 +493,7 @@ class Block:
             leases = self.services.leases
             age = self.txn.age if self.txn is not None else None
             if past:
-                self.reads_past = True
+                self.state.reads_past = True
                 lease = await leases.acquire_at(self.view)
                 with reading(self.services, None) as present_block:
                     lease.catalog = with_privileges_of(await present_block.tracking_catalog(), lease.catalog)

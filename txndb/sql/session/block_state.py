@@ -37,12 +37,14 @@ TRANSITIONS: Final = {
 class BlockState:
     """The phase of a transaction block. Every statement reads the two flags, which follow from the phase."""
 
-    __slots__ = ("_before_failure", "abort_cause", "has_failed", "has_only_read", "phase")
+    __slots__ = ("_before_failure", "abort_cause", "has_failed", "has_only_read", "phase", "reads_past")
 
     def __init__(self, *, may_yield: bool) -> None:
         self.phase = self._before_failure = BlockPhase.READING if may_yield else BlockPhase.ACTIVE
         self.has_failed = False
         self.has_only_read = may_yield
+        self.reads_past = False
+        """Whether the catalog and the rows are those of a past time, to which today's privileges apply (rule S2)."""
         self.abort_cause: AbortCause | None = None
         """The cause of the error from which the transaction has not recovered, if any."""
 
