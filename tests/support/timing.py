@@ -26,6 +26,11 @@ def _step_s() -> float:
 _first_step_s = cache(_step_s)
 
 
+def duration_s(steps: int) -> float:
+    """Return the processor time that the reference loop needs now for a number of steps."""
+    return steps * _step_s()
+
+
 def assert_fewer_steps(taken_s: float, steps_max: int) -> None:
     """Assert that `taken_s` seconds of processor time are less than the reference loop needs for `steps_max` steps."""
     if taken_s >= steps_max * _first_step_s():

@@ -10,7 +10,8 @@ A loop over the parts of a value calls `pause`, usually through `paced` or `Prog
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Sized
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import lru_cache, wraps
@@ -38,6 +39,10 @@ PART_BYTES: Final = 64
 COPIED_BYTES_PER_STEP: Final = 2048
 LONG_INPUT_LENGTH: Final = 64 * 1024
 """A parameter or literal of this length is parsed on a greenlet."""
+PIECE_LENGTH: Final = 64 * 1024
+ESCAPES_MAX: Final = 4 * 1024 * 1024
+ESCAPED_PARTS: Final = f"{{1,{2 * ESCAPES_MAX + 1}}}+"
+"""A quantifier for the escapes and the plain runs of one quoted element, which are matched in one step."""
 CACHED_LENGTH_MAX: Final = 16 * 1024
 CACHED_TOTAL_MAX: Final = 16 * CACHED_LENGTH_MAX
 UNPAUSED_PIECE_STEPS: Final = 2 * STATEMENT_TURN_STEPS
@@ -97,6 +102,29 @@ def check_room(size: int) -> None:
     """Raise 53200 if the node has no room for a value of `size` bytes."""
     if size >= SMALL_BYTES and (charged := CHARGED.get()) is not None:
         charged.budget.admit(charged.owner, size)
+
+
+def check_length(value: Sized, length_max: int, what: str) -> None:
+    """Raise 54000 for a value that is too long to be processed in one step."""
+    if len(value) > length_max:
+        detail = f"Its length is {len(value)}, and the limit is {length_max}."
+        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, f"{what} is too long", detail=detail)
+
+
+def check_escapes(text: str) -> None:
+    """Raise 54000 if a text has too many escapes for one step, and so may also fail to match `ESCAPED_PARTS`."""
+    if text.count("\\") > ESCAPES_MAX:
+        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, f"an element can have at most {ESCAPES_MAX} escapes")
+
+
+def character_bytes(text: str | bytes) -> int:
+    """Return the memory of each character of a string, which its widest character determines."""
+    if not isinstance(text, str) or text.isascii():
+        return 1
+    if len(text) > CHUNK_PARTS:
+        return min(4, getsizeof(text) // len(text))
+    widest = max(text)
+    return 1 + (widest > "\xff") + 2 * (widest > "\uffff")
 
 
 def tracked(value: T, size: int) -> T:
@@ -172,7 +200,44 @@ def joined(separator: AnyStr, parts: Iterable[AnyStr]) -> AnyStr:
             pieces.append(separator.join(pending))
             pending = []
             size = 0
-    return separator.join(pieces + pending)
+    if progress is None:
+        return separator.join(pending)
+    if pending:
+        pieces.append(separator.join(pending))
+    # One wide character widens the whole result, and the copies in which callers put brackets around it.
+    length = sum(map(len, pieces))
+    progress.add(3 * (max(map(character_bytes, pieces)) - 1) * length)
+    whole = separator.join(pieces)
+    pause(length // COPIED_BYTES_PER_STEP)
+    return whole
+
+
+def converted(convert: Callable[[str], str], text: str) -> str:
+    """Apply a function that converts each character by itself, in pieces, with pauses and within the budget."""
+    if len(text) <= PIECE_LENGTH:
+        return convert(text)
+
+    def convert_piece(start: int) -> str:
+        pause(CHUNK_PARTS // 2)
+        return convert(text[start : start + PIECE_LENGTH])
+
+    return joined("", map(convert_piece, range(0, len(text), PIECE_LENGTH)))
+
+
+def substituted(pattern: re.Pattern[str], replace: Callable[[re.Match[str]], str], text: str) -> str:
+    """Like `pattern.sub`, with pauses and within the budget."""
+    if len(text) <= CACHED_LENGTH_MAX:
+        return pattern.sub(replace, text)
+
+    def parts() -> Iterator[str]:
+        end = 0
+        for match in pattern.finditer(text):
+            yield text[end : match.start()]
+            yield replace(match)
+            end = match.end()
+        yield text[end:]
+
+    return joined("", parts())
 
 
 class Progress:

@@ -65,3 +65,19 @@ def test_older_index_stays_in_use_if_its_results_are_unchanged() -> None:
             await session.execute("ROLLBACK")
 
     run_async(run())
+
+
+def test_older_immutable_function_keeps_its_result_until_its_body_changes() -> None:
+    create = """CREATE OR REPLACE FUNCTION f(t text) RETURNS text IMMUTABLE LANGUAGE plpgsql
+        AS $$ BEGIN RETURN substring(t, '.*?[0-9]+'); END $$"""
+
+    async def run() -> None:
+        database = Database(version=Since.CORRECTED_EXPRESSIONS - 1)
+        session = await database.session()
+        await session.execute(create)
+        await database.upgrade(Since.CORRECTED_EXPRESSIONS)
+        for sql, result in ((create, "a12"), (create.replace("END", "END;"), "a1")):
+            await session.execute(sql)
+            assert await rows(session, "SELECT f('a12')") == [(result,)]
+
+    run_async(run())

@@ -7,6 +7,7 @@ import gc
 import hashlib
 import itertools
 import time
+import unicodedata
 
 import pytest
 import regex
@@ -14,6 +15,8 @@ import regex
 from tests.support.sql.harness import new_session, outcome, run_async
 from tests.support.timing import assert_fewer_steps
 from txndb.ranges.reading import ReplicaReader
+from txndb.sql import large_values
+from txndb.sql.functions import extensions, string
 from txndb.sql.types import lettercase, match_time
 from txndb.sql.types.text import patterns, strings
 
@@ -139,6 +142,7 @@ def test_long_value_is_trimmed_and_translated_in_pieces_with_the_same_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(strings, "PIECE_LENGTH", 3)
+    monkeypatch.setattr(large_values, "PIECE_LENGTH", 3)
     for number in range(1, 512):
         text = f"{number:b}"[1:]
         assert strings.translate(text, "01", "x") == "x" * text.count("0")
@@ -146,6 +150,20 @@ def test_long_value_is_trimmed_and_translated_in_pieces_with_the_same_results(
             assert strings.btrim(text, characters) == text.strip(characters)
             assert strings.ltrim(text, characters) == text.lstrip(characters)
             assert strings.rtrim(text.encode(), characters.encode()) == text.rstrip(characters).encode()
+
+
+def test_normalizing_and_splitting_in_pieces_have_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(string, "PIECE_LENGTH", 1)
+    for text in map("".join, itertools.product("e\u0301\u0323\u1100\u1161\u11a8\uff76\uff9e", repeat=3)):
+        for form in ("NFC", "NFKC", "NFKD"):
+            assert "".join(string._normalized_pieces(text, form)) == unicodedata.normalize(form, text)
+    monkeypatch.setattr(strings, "CACHED_LENGTH_MAX", 0)
+    monkeypatch.setattr(strings, "_SPLIT_AT_ONCE_MAX", 2)
+    monkeypatch.setattr(extensions, "_COMPARISONS_AT_ONCE", 2)
+    for text in map("".join, itertools.product("ab", repeat=7)):
+        assert extensions._split(text, "AA") == text.split("aa")
+        for delimiter, most in itertools.product(("a", "aa"), (-1, 1, 3)):
+            assert strings._split(text, delimiter, most) == text.split(delimiter, most)
 
 
 def test_full_case_mappings_in_chunks_have_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:

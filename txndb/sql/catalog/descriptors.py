@@ -1161,6 +1161,8 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     aggregate: AggregateDesc | None = None
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
+    is_corrected: bool = False
+    """Whether the body was stored since `Since.CORRECTED_EXPRESSIONS`. An index may hold an older one's results."""
 
     @property
     def inputs(self) -> list[ArgumentDesc]:

@@ -443,6 +443,10 @@ class VirtualSchemas:
     def register_function(self, function: CatalogFunction) -> None:
         self._functions |= dict.fromkeys(signatures_of(function), function)
 
+    def functions(self) -> list[CatalogFunction]:
+        """Return every overload of every function."""
+        return [overload_for(declared, *signature) for signature, declared in self._functions.items()]
+
     def find_function(self, name: str, arg_count: int) -> CatalogFunction | None:
         """The catalog function of that name and number of arguments."""
         if declared := self._functions.get((name, arg_count)):

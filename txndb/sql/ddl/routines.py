@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scalar.calls import gives_whole_result, result_type
 from txndb.sql.binder.scalar.overloads import is_determined, visible_functions
 from txndb.sql.binder.scope import must_be_here
@@ -95,6 +96,8 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
 async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) -> FunctionDesc:
     """Store a routine under a new id, or under the id of the routine that it replaces."""
     old = _same_signature(c, made)
+    is_repeated = old is not None and old.body == made.body and not old.is_corrected
+    made = replace(made, is_corrected=c.kv.version_in_use >= Since.CORRECTED_EXPRESSIONS and not is_repeated)
     if old is not None:
         if not or_replace:
             raise sql_error(

@@ -22,6 +22,7 @@ from txndb.sql.executor.codegen import (
     batch_value,
     bounded_project,
     has_structure,
+    is_unbounded,
     may_widen,
     row_condition,
     row_list,
@@ -175,7 +176,7 @@ class Builder:
         args = row_tuple(self.gen(), node.args)
         types = [a.type for a in node.args]
         parts = node.lockstep or ((node.name, len(types), 1),)
-        if any(map(has_structure, types)):
+        if any(has_structure(type_) or is_unbounded(type_) for type_ in types):
             require_yield_points()
         is_wide = any(name == CATALOG_ROWS for name, _, _ in parts)
         return ops.Generated(function_rows(parts, args, types, node.ordinality), is_wide)

@@ -20,6 +20,7 @@ import re
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, TypeVar
@@ -34,8 +35,9 @@ from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.functions import source_namespace
 from txndb.sql.bridge import require_yield_points, yield_point
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.functions.arguments import admit_argument, is_long
 from txndb.sql.functions.arrays import array_of_arrays
-from txndb.sql.large_values import counted, paced, pause
+from txndb.sql.large_values import LONG_INPUT_LENGTH, counted, paced, pause
 from txndb.sql.parse.keywords import words
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
@@ -124,12 +126,9 @@ _STRUCTURED_OIDS: Final = (
     TSQUERY.oid,
     *MULTIRANGES,
 )
-_LONG_RUNNING: Final = words(
-    """repeat lpad rpad replace format initcap encode decode ~~ !~~ ~~* !~~* ~ !~ ~* !~*
-    regexp_like regexp_count regexp_substr regexp_instr regexp_replace crc32 crc32c casefold unicode_assigned
-    is_json word_similarity <% %> <<-> <->> strict_word_similarity <<% %>> <<<-> <->>>"""
-)
-"""The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
+_MATCHES: Final = words("~~ !~~ ~~* !~~* ~ !~ ~* !~*")
+"""The only operators with a template of source that have yield points."""
+_SIZED_KINDS: Final = (ValueKind.STR, ValueKind.BYTES, ValueKind.ARRAY)
 _READ_ONLY_SETTINGS: Final = words(
     """date_trunc to_char to_json to_jsonb json_build_array json_build_object jsonb_build_array jsonb_build_object
     to_tsquery plainto_tsquery phraseto_tsquery websearch_to_tsquery"""
@@ -352,7 +351,13 @@ class Codegen:
         if may_take_long(expr):
             require_yield_points()
         if template is None and not expr.strict:
-            return [], self._function_call(expr, f"{'ctx, ' if expr.needs else ''}{self.items(expr.args)}")
+            if len(expr.args) > LIST_ITEMS_MAX:
+                items = self.items(expr.args)
+            else:
+                items = ", ".join(
+                    [self._admitted(expr, at, self.value(arg)) for at, arg in enumerate(expr.args)]
+                )
+            return [], self._function_call(expr, f"{'ctx, ' if expr.needs else ''}{items}")
         uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
         for i, arg in enumerate(expr.args):
             source = self.value(arg)
@@ -366,12 +371,25 @@ class Codegen:
             elif uses.count(i) > 1 and not _SIMPLE.match(source):
                 name = self.temp()
                 checks.append(f"({name} := ({source}),)")
-            names.append(name)
+            names.append(name if template is not None else self._admitted(expr, i, name))
         if template is not None:
             return checks, _PLACEHOLDER.sub(lambda m: names[int(m.group(1))], template)
         if expr.needs is not None:
             names.insert(0, "ctx")
         return checks, self._function_call(expr, ", ".join(names))
+
+    def _admitted(self, call: Call, position: int, source: str) -> str:
+        """Return the source of an argument, with a test that passes it through `admit_argument` if it is long."""
+        arg = call.args[position]
+        if not is_unbounded(arg.type) or (isinstance(arg, Const) and not is_long(arg.value)):
+            return source
+        if isinstance(call.fn, RoutineCall):  # The calls in its body admit their own arguments.
+            return source
+        name = source if source.isidentifier() else self.temp()
+        value = name if name == source else f"({name} := {source})"
+        length = f"len({value})" if call.strict else f"len({value} or ())"
+        admit = self.bind(partial(admit_argument, call.name, position), "f")
+        return f"({name} if {length} < {LONG_INPUT_LENGTH} else {admit}({name}))"
 
     def _function_call(self, expr: Call, arguments: str) -> str:
         source = f"{self.bind(expr.fn, 'f')}({arguments})"
@@ -519,6 +537,8 @@ class Codegen:
             if self.repeats and is_invariant(expr.array):
                 value = self.value(expr.left)
                 return f"{self._once(f'{self.bind(_member_test)}({self.value(expr.array)})')}({value})"
+        if is_unbounded(left):
+            require_yield_points()
         return (
             f"{self.bind(_quantified, 'f')}({self.value(expr.left)}, {self.value(expr.array)}, "
             f"{self.bind(expr.compare, 'f')}, {expr.all!r})"
@@ -612,6 +632,11 @@ def has_structure(type_: SqlType) -> bool:
     )
 
 
+def is_unbounded(type_: SqlType) -> bool:
+    """Whether the values of a type are strings or arrays of any length."""
+    return type_.length < 0 and type_.kind in _SIZED_KINDS
+
+
 def _may_be_large(call: Call) -> bool:
     """Whether a call may return a large value. A cast of a number or a date does not."""
     return may_widen(call) and not (call.cast and call.args[0].type.length > 0)
@@ -623,11 +648,11 @@ def may_take_long(call: Call) -> bool:
         return False
     if has_structure(call.type) or any(has_structure(arg.type) for arg in call.args):
         return True
-    if call.name == "substring" and call.args[1].type.oid == TEXT.oid:  # It takes a pattern.
-        return True
-    return call.name in _LONG_RUNNING or (
-        call.cast and call.type.category in ("R", "U", "V") and _may_be_large(call)
-    )
+    if call.source is not None:
+        return call.name in _MATCHES
+    if call.cast:
+        return call.type.category in ("R", "U", "V") and _may_be_large(call)
+    return any(is_unbounded(arg.type) for arg in call.args)
 
 
 def cannot_fail(cast: Call) -> bool:

@@ -45,6 +45,7 @@ from txndb.sql.types.datetime import interval
 from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.numeric.floats import to_single
 from txndb.sql.types.ordering import sort_key
+from txndb.sql.types.text.strings import join
 
 
 def _sum_step(state: int | None, value: int) -> int:
@@ -155,6 +156,6 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     *(reduction("bit_and", t, op.and_) for t in (INT2, INT4, INT8)),
     *(reduction("bit_or", t, op.or_) for t in (INT2, INT4, INT8)),
     *(reduction("bit_xor", t, op.xor) for t in (INT2, INT4, INT8)),
-    _string_agg((TEXT, TEXT), TEXT, final=lambda state: state and "".join(state)),
-    _string_agg((BYTEA, BYTEA), BYTEA, final=lambda state: state and b"".join(state)),
+    _string_agg((TEXT, TEXT), TEXT, final=lambda state: state and join("", state)),
+    _string_agg((BYTEA, BYTEA), BYTEA, final=lambda state: state and join(b"", state)),
 )

@@ -27,6 +27,7 @@ from txndb.sql.functions import (
 from txndb.sql.functions.bytea import digest
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
 from txndb.sql.functions.string import as_rows
+from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause
 from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, BYTEA, CITEXT, INT4, TEXT, TEXT_ARRAY
@@ -35,6 +36,7 @@ from txndb.sql.types.postgres_versions import PostgresVersion
 from txndb.sql.types.text import patterns, regexfns, strings
 
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
+_COMPARISONS_AT_ONCE: Final = 1024 * 1024
 _RANDOM_BYTES_MAX: Final = 1024
 
 
@@ -43,7 +45,24 @@ def _with_flag_i(fn: Implementation, flags_at: int = 2) -> Implementation:
 
 
 def _split(value: str, separator: str) -> list[str]:
-    return re.split(re.escape(separator), value, flags=re.IGNORECASE) if separator else [value]
+    if not separator or len(separator) > len(value):
+        return [value]
+    check_length(separator, regexes.PATTERN_CHARACTERS_MAX, "citext to search for")
+    pattern = re.compile(re.escape(separator), re.IGNORECASE)
+    window = _COMPARISONS_AT_ONCE // len(separator)
+    parts = []
+    progress = Progress()
+    start = at = 0
+    while at < len(value):
+        if match := pattern.search(value, at, at + window + len(separator)):
+            progress.add(PART_BYTES + match.end() - start)
+            pause((match.end() - at) * len(separator) // 512)
+            parts.append(value[start : match.start()])
+            start = at = match.end()
+        else:
+            pause(min(window, len(value) - at) * len(separator) // 512)
+            at += window
+    return [*parts, value[start:]]
 
 
 def _split_part(value: str, separator: str, number: int) -> str | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from json.encoder import encode_basestring
 from typing import Final
 
 from txndb.errors import sql_error
@@ -20,10 +19,11 @@ from txndb.sql.functions.definition import (
     with_types,
 )
 from txndb.sql.functions.json_build import JSON_NUMBER
+from txndb.sql.large_values import PART_BYTES, joined, paced
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import ANYELEMENT, BOOL, HSTORE, JSON, JSONB, RECORD, TEXT, TEXT_ARRAY, SqlType
 from txndb.sql.types.hstore import load, make, of_array, to_json
-from txndb.sql.types.json.text import canonical
+from txndb.sql.types.json.text import canonical, quote
 from txndb.sql.types.nested.records import class_of, field_names, field_types
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.representations import ValueKind
@@ -51,18 +51,18 @@ def _fetch_all(value: str, keys: list[Datum]) -> list[Datum]:
     pairs: dict[Datum, Datum] = load(value)
 
     def items(part: list[Datum]) -> list[Datum]:
-        return [items(key) if isinstance(key, list) else pairs.get(key) for key in part]
+        return [items(key) if isinstance(key, list) else pairs.get(key) for key in paced(part)]
 
     return items(keys)
 
 
 def _keys(keys: Datum) -> set[str]:
-    return {key for key in elements([keys]) if key is not None}
+    return {key for key in paced(elements([keys]), PART_BYTES) if key is not None}
 
 
 def _select(value: str, keys: Datum, *, wanted: bool = True) -> str:
     given = _keys(keys)
-    return make(pair for pair in load(value).items() if (pair[0] in given) is wanted)
+    return make(pair for pair in paced(load(value).items()) if (pair[0] in given) is wanted)
 
 
 def _without(value: str, keys: Datum) -> str:
@@ -70,15 +70,15 @@ def _without(value: str, keys: Datum) -> str:
 
 
 def _contains(a: str, b: str) -> bool:
-    return load(a).items() >= load(b).items()
+    return all(map(load(a).items().__contains__, paced(load(b).items())))
 
 
 def _flat(value: str) -> list[str | None]:
-    return [text for pair in load(value).items() for text in pair]
+    return [text for pair in paced(load(value).items()) for text in pair]
 
 
 def _matrix(value: str) -> list[Datum]:
-    return list(map(list, load(value).items()))
+    return list(map(list, paced(load(value).items(), PART_BYTES)))
 
 
 def _of_arrays(keys: list[Datum] | None, items: list[Datum] | None) -> str | None:
@@ -121,9 +121,9 @@ def _to_loose_json(value: str) -> str:
 
     def write(item: str | None) -> str:
         word = {None: "null", "t": "true", "f": "false"}.get(item)
-        return word or (item if item and JSON_NUMBER.match(item) else encode_basestring(item or ""))
+        return word or (item if item and JSON_NUMBER.match(item) else quote(item or ""))
 
-    return "{" + ", ".join(f"{encode_basestring(k)}: {write(v)}" for k, v in load(value).items()) + "}"
+    return "{" + joined(", ", (f"{quote(k)}: {write(v)}" for k, v in load(value).items())) + "}"
 
 
 def _both(symbol: str, name: str, args: Types, result: SqlType, fn: Implementation) -> Iterator[Builtin]:

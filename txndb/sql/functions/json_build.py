@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from json.encoder import encode_basestring
 from typing import Final
 
 from txndb.errors import sql_error
@@ -39,8 +38,10 @@ from txndb.sql.types.core import (
     element_of,
 )
 from txndb.sql.types.json.scanning import validate
+from txndb.sql.types.json.text import quote
 from txndb.sql.types.nested.records import field_names, field_types
 from txndb.sql.types.representations import ValueKind
+from txndb.sql.types.text.strings import join
 from txndb.sql.types.textio import text_formatter
 
 Writer = Callable[[Datum], str]
@@ -69,8 +70,8 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
     if oid in (INT2.oid, INT4.oid, INT8.oid, FLOAT4.oid, FLOAT8.oid, NUMERIC.oid):
         return lambda value: _number(show(value))
     if oid in (TIMESTAMP.oid, TIMESTAMPTZ.oid):
-        return lambda value: encode_basestring(_iso(show(value)))
-    return lambda value: encode_basestring(show(value))
+        return lambda value: quote(_iso(show(value)))
+    return lambda value: quote(show(value))
 
 
 def _number(text: str) -> str:
@@ -97,7 +98,7 @@ def _array_writer(write: Writer) -> Writer:
 
 def write_row(value: tuple[Datum, ...], ctx: EvalContext, separator: str) -> str:
     parts = (
-        f"{encode_basestring(name)}:{'null' if item is None else writer(type_, ctx)(item)}"
+        f"{quote(name)}:{'null' if item is None else writer(type_, ctx)(item)}"
         for name, type_, item in zip(field_names(value), field_types(value), value, strict=True)
     )
     return "{" + joined(separator, parts) + "}"
@@ -143,7 +144,7 @@ def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext, position: int =
         return '"true"' if value else '"false"'
     if sql_type.oid in (DATE.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid):
         return write(sql_type, value, ctx)
-    return encode_basestring(text_formatter(sql_type, ctx)(value))
+    return quote(text_formatter(sql_type, ctx)(value))
 
 
 def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
@@ -168,13 +169,13 @@ def object_of_texts(finish: Finish, keys: list[Datum], values: list[Datum] | Non
             raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
         if len(keys) != len(values):
             raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "mismatched array dimensions")
-        pairs = list(zip(keys, values, strict=True))
-    if any(key is None for key, _ in pairs):
+        pairs = list(zip(paced(keys, PART_BYTES), values, strict=True))
+    if any(key is None for key, _ in paced(pairs)):
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
-    texts = [
-        f"{encode_basestring(key)} : {'null' if value is None else encode_basestring(value)}"
-        for key, value in paced(pairs, 2 * PART_BYTES)
-    ]
+    texts = (
+        f"{quote(key)} : {'null' if value is None else quote(value)}"
+        for key, value in paced(pairs, PART_BYTES)
+    )
     return finish("{" + joined(", ", texts) + "}")
 
 
@@ -182,10 +183,10 @@ def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:
     if items and isinstance(items[0], list):
         if len(items[0]) != 2 or isinstance(items[0][0], list):
             raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have two columns")
-        return [(key, value) for key, value in items]
+        return [(key, value) for key, value in paced(items, PART_BYTES)]
     if len(items) % 2:
         raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have even number of elements")
-    return list(zip(items[::2], items[1::2], strict=True))
+    return list(zip(paced(items[::2], PART_BYTES), items[1::2], strict=True))
 
 
 def item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
@@ -234,7 +235,7 @@ def _enclosed(opening: str, texts: list[str], closing: str) -> str:
     parts = list(filter(None, texts)) or [""]
     parts[0] = opening + parts[0].removeprefix("\n ")
     parts[-1] += closing
-    return ", ".join(parts)
+    return join(", ", parts)
 
 
 def array_of_items(finish: Finish, state: list[str] | None) -> str | None:

@@ -12,7 +12,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.functions.headlines import headline
-from txndb.sql.large_values import joined, pause
+from txndb.sql.large_values import check_escapes, joined, pause
 from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sql.types.search import words
 from txndb.sql.types.search.configurations import Configuration
@@ -29,6 +29,7 @@ _INDEXED_KINDS: Final = ("key", "string", "numeric", "boolean")
 
 def _tokens(document: str) -> Iterator[tuple[str, str]]:
     """Yield the kind and the JSON text of each token."""
+    check_escapes(document)
     for number, token in enumerate(_TOKEN.finditer(document), 1):
         if number % 1024 == 0:
             pause(1024)

@@ -22,6 +22,7 @@ from txndb.sql.functions.definition import (
     Builtin,
     Function,
     Generic,
+    Implementation,
     Operator,
     SetFunction,
     Types,
@@ -56,6 +57,7 @@ from txndb.sql.types.core import (
     is_user_range,
 )
 from txndb.sql.types.ordering import elements, sort_key
+from txndb.sql.types.representations import ValueKind
 
 B = TypeVar("B", bound=Builtin)
 F = TypeVar("F", bound=Function)
@@ -78,6 +80,17 @@ def missing(name: str, arg_types: Sequence[SqlType]) -> SqlError:
     return sql_error(
         SqlState.UNDEFINED_FUNCTION, f"function {_signature(name, arg_types)} does not exist", hint=hint
     )
+
+
+def by_name_or_oid(name: str, fn: Implementation) -> Generic:
+    """Wrap a function that is declared for any type, because it takes a name or an oid, so that it refuses arrays."""
+
+    def specialize(types: Types) -> Implementation:
+        if any(type_.element or type_.kind == ValueKind.RECORD for type_ in types):
+            raise missing(name, types)
+        return fn
+
+    return Generic(specialize)
 
 
 def not_unique(name: str, arg_types: Sequence[SqlType]) -> SqlError:

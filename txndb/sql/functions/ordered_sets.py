@@ -16,6 +16,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.definition import Aggregate, Builtin, Generic
+from txndb.sql.large_values import PART_BYTES, paced
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.ordering import group_key
@@ -65,7 +66,7 @@ def _percentile(pick: Callable[[list[Datum], float], Datum]) -> Callable[[list[D
 
         def at(fraction: Datum) -> Datum:
             if isinstance(fraction, list):
-                return [at(one) for one in fraction]
+                return [at(one) for one in paced(fraction, PART_BYTES)]
             return None if fraction is None else pick(state, fraction)
 
         return at(state[0])

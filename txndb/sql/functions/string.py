@@ -5,7 +5,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 import regex
 
@@ -23,7 +23,7 @@ from txndb.sql.functions.definition import (
     with_text_cast,
     with_types,
 )
-from txndb.sql.large_values import CACHED_LENGTH_MAX, paced
+from txndb.sql.large_values import CACHED_LENGTH_MAX, PIECE_LENGTH, joined, paced, pause
 from txndb.sql.types import icu, lettercase
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -41,7 +41,9 @@ from txndb.sql.types.core import (
 from txndb.sql.types.text import identifiers, patterns, strings
 from txndb.sql.types.textio import text_formatter
 
-CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {CACHED_LENGTH_MAX} else long_text(_t))"
+CONCATENATION: Final = (
+    f"({{0}} + {{1}} if len({{0}}) + len({{1}}) <= {CACHED_LENGTH_MAX} else concatenate({{0}}, {{1}}))"
+)
 
 
 def _outputs(types: Types, ctx: EvalContext, values: tuple[Datum, ...]) -> list[str | None]:
@@ -71,15 +73,38 @@ _MARK: Final = r"[\p{M}\p{Grapheme_Extend}]"
 _MANY_MARKS: Final = regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
 
 
+_COMPOSING_LETTERS: Final = regex.compile("[\u1160-\u11ff\U00016d40-\U00016d7f]")
+"""The letters that may combine with the character before them, although they are no marks."""
+
+
+def _may_combine(character: str) -> bool:
+    first = unicodedata.normalize("NFKD", character)[0]
+    return unicodedata.category(first)[0] == "M" or _COMPOSING_LETTERS.match(first) is not None
+
+
+def _normalized_pieces(value: str, form: Literal["NFC", "NFD", "NFKC", "NFKD"]) -> Iterator[str]:
+    """Normalize a text in pieces, each of which ends before a character that does not combine with it."""
+    start = 0
+    while start < len(value):
+        ends = range(start + PIECE_LENGTH, start + PIECE_LENGTH + MARKS_MAX + 1)
+        end = next((at for at in ends if at >= len(value) or not _may_combine(value[at])), None)
+        if end is None or _MANY_MARKS.search(value, start, end):
+            raise sql_error(
+                SqlState.PROGRAM_LIMIT_EXCEEDED,
+                f"cannot normalize text with more than {MARKS_MAX} combining marks in a row",
+            )
+        piece = unicodedata.normalize(form, value[start:end])
+        pause(len(piece) // 32)
+        yield piece
+        start = end
+
+
 def _normalize(value: str, form: str = "NFC") -> str:
     for known in ("NFC", "NFD", "NFKC", "NFKD"):
         if form.upper() == known:
-            if len(value) > MARKS_MAX and not value.isascii() and _MANY_MARKS.search(value):
-                raise sql_error(
-                    SqlState.PROGRAM_LIMIT_EXCEEDED,
-                    f"cannot normalize text with more than {MARKS_MAX} combining marks in a row",
-                )
-            return unicodedata.normalize(known, value)
+            if len(value) <= MARKS_MAX or value.isascii():
+                return unicodedata.normalize(known, value)
+            return joined("", _normalized_pieces(value, known))
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid normalization form: {form}")
 
 

@@ -10,16 +10,18 @@ from operator import attrgetter
 from typing import Final
 
 from txndb.sql.functions.definition import Builtin, Function, Operator, added, swapped
-from txndb.sql.large_values import PART_BYTES, Progress, pause
+from txndb.sql.large_values import CHUNK_PARTS, PART_BYTES, Progress, check_length, paced_sort, pause
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, FLOAT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.lettercase import lower
 
+TEXT_CHARACTERS_MAX: Final = 8 * 1024 * 1024
 _WORD: Final = re.compile(r"[^\W_]+")
 
 
 def _in_order(text: str) -> Iterator[tuple[str, bool]]:
     """Yield each trigram of a text, and whether it is the last one of its word."""
+    check_length(text, TEXT_CHARACTERS_MAX, "text for trigrams")
     for word in _WORD.finditer(lower(text)):
         padded = f"  {word[0]} "
         for at in range(len(padded) - 2):
@@ -27,14 +29,15 @@ def _in_order(text: str) -> Iterator[tuple[str, bool]]:
 
 
 def _trigrams(text: str) -> set[str]:
-    return {trigram for trigram, _ in _in_order(text)}
-
-
-def _paced_trigrams(text: str) -> Iterator[str]:
+    if len(text) <= CHUNK_PARTS:
+        return {trigram for trigram, _ in _in_order(text)}
+    trigrams = set()
     progress = Progress()
     for trigram, _ in _in_order(text):
-        progress.add(2 * PART_BYTES)
-        yield trigram
+        progress.add(0 if trigram in trigrams else 2 * PART_BYTES)
+        trigrams.add(trigram)
+        pause()
+    return progress.finish(trigrams)
 
 
 def _real(value: float) -> float:
@@ -80,7 +83,7 @@ def _word_similarity(word: str, text: str, *, whole_words: bool) -> float:
     An extent consists of pieces, which are single trigrams or whole words. As in PostgreSQL, the search is greedy: a
     beginning that was given up is not tried again.
     """
-    wanted = set(_paced_trigrams(word))
+    wanted = _trigrams(word)
     extent: dict[str, int] = {}
     progress = Progress()
     piece = 0
@@ -120,7 +123,7 @@ def _word_members(
 
 def members() -> Iterator[Builtin]:
     yield Function("similarity", (TEXT, TEXT), FLOAT4, _similarity)
-    yield Function("show_trgm", (TEXT,), TEXT_ARRAY, lambda text: sorted(_trigrams(text)))
+    yield Function("show_trgm", (TEXT,), TEXT_ARRAY, lambda text: paced_sort(_trigrams(text), str))
     yield Operator("<->", (TEXT, TEXT), FLOAT4, lambda a, b: _real(1 - _similarity(a, b)))
     yield Operator(
         "%", (TEXT, TEXT), BOOL, lambda c, a, b: _similarity(a, b) >= c.similarity_threshold, needs="session"

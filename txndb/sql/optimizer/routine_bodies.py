@@ -139,6 +139,7 @@ def bind_body(
         DeclaredType(type_, argument.domain_id)
         for type_, argument in zip(call.types, function.arguments, strict=True)
     ]
+    is_uncorrected = function.volatility == "i" and not function.is_corrected
     if function.language == "sql":
         inputs = function.inputs
         text = function.body
@@ -155,7 +156,7 @@ def bind_body(
             for input_type, argument in zip(declared, function.arguments, strict=True)
             if argument.mode in "ibv"
         ]
-        return BoundBody(code, declared, Variables(slots, len(inputs)))
+        return BoundBody(code, declared, Variables(slots, len(inputs), is_uncorrected=is_uncorrected))
     names = [argument.name for argument in function.arguments]
     slots = argument_slots(function.name, function.arguments) | {
         (f"${at + 1}",): at for at in range(len(names))
@@ -168,7 +169,11 @@ def bind_body(
     routine = parse_body(function.body, names, slots, Returns(function.returns_set, has_value))
     for variable in routine.variables[len(names) :]:
         declared.append(_variable_type(bind_context, variable, declared, call.collation))
-    return BoundBody(routine, declared, Variables(slots, len(function.arguments), routine.conflict))
+    return BoundBody(
+        routine,
+        declared,
+        Variables(slots, len(function.arguments), routine.conflict, is_uncorrected=is_uncorrected),
+    )
 
 
 def _variable_type(

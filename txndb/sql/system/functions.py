@@ -33,6 +33,7 @@ from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction, added
+from txndb.sql.functions.lookup import by_name_or_oid
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
 from txndb.sql.system.extensions import available_extensions
@@ -179,7 +180,7 @@ def _view_definition(context: CatalogContext, view: int | str, form: int | str =
 
 def _rule_definition(context: CatalogContext, oid: int | str, pretty: bool = False) -> str | None:
     """Implement pg_get_ruledef. The only rules are those of views, which have the same oids."""
-    relation = _relation(context, int(oid)) if str(oid).isdecimal() else None
+    relation = _relation(context, int(oid)) if re.fullmatch("[0-9]{1,10}", str(oid)) else None
     query = relation and _view_definition(context, oid, pretty)
     if not relation or not query:
         return None
@@ -458,9 +459,13 @@ def _described() -> Rows:
     yield f("pg_get_indexdef", (OID, INT4, BOOL), TEXT, _index_definition)
     yield f("pg_get_constraintdef", (OID, BOOL), TEXT, _constraint, optional=1)
     yield f("pg_get_serial_sequence", (TEXT, TEXT), TEXT, _serial_sequence)
-    yield f("pg_get_viewdef", (ANY, ANY), TEXT, _view_definition, optional=1)
+    yield f(
+        "pg_get_viewdef", (ANY, ANY), TEXT, by_name_or_oid("pg_get_viewdef", _view_definition), optional=1
+    )
     yield f("pg_get_triggerdef", (OID, BOOL), TEXT, trigger_definition, optional=1)
-    yield f("pg_get_ruledef", (ANY, BOOL), TEXT, _rule_definition, optional=1)
+    yield f(
+        "pg_get_ruledef", (ANY, BOOL), TEXT, by_name_or_oid("pg_get_ruledef", _rule_definition), optional=1
+    )
     for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
         yield f(name, (OID,), TEXT, _constant(None))
     yield f("pg_relation_is_publishable", (REGCLASS,), BOOL, _publishable)

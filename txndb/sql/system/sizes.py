@@ -36,6 +36,7 @@ from txndb.sql.catalog.tablespaces import (
 from txndb.sql.catalog.templates import database_or_template
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
+from txndb.sql.functions.lookup import by_name_or_oid
 from txndb.sql.system.functions import relations_by_oid
 from txndb.sql.types.core import ANY, INT8, REGCLASS, TEXT
 
@@ -156,5 +157,5 @@ def size_functions() -> Iterator[CatalogFunction]:
     yield f("pg_table_size", (REGCLASS,), INT8, partial(_size, "table"))
     yield f("pg_indexes_size", (REGCLASS,), INT8, partial(_size, "indexes"))
     yield f("pg_total_relation_size", (REGCLASS,), INT8, partial(_size, "total"))
-    yield f("pg_database_size", (ANY,), INT8, _database_size)
-    yield f("pg_tablespace_size", (ANY,), INT8, _tablespace_size)
+    for name, size_of in (("pg_database_size", _database_size), ("pg_tablespace_size", _tablespace_size)):
+        yield f(name, (ANY,), INT8, by_name_or_oid(name, size_of))

@@ -14,10 +14,12 @@ from typing import Final, NoReturn
 from txndb.encoding.keys import encode_float, encode_int
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.large_values import check_length
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, parse_float
 
+_INPUT_CHARACTERS_MAX: Final = 1024 * 1024
 DIMENSIONS_MAX: Final = 100
 _IS_POINT: Final = 1 << 31
 _CORNER: Final = r"\s*+\(([^()]*+)\)\s*+"
@@ -71,6 +73,7 @@ def _parse_corner(text: str, ctx: EvalContext) -> Corner:
 
 
 def _parse(text: str, ctx: EvalContext) -> bytes:
+    check_length(text, _INPUT_CHARACTERS_MAX, "input for cube")
     parts = _TEXT.fullmatch(text)
     if parts is None or text.isspace():
         _invalid("A cube is one corner, or two corners in parentheses.")

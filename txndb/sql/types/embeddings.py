@@ -168,6 +168,7 @@ def modifier_of(name: str) -> Modifier:
 def of_array(name: str, elements: list[Datum]) -> bytes:
     if elements and isinstance(elements[0], list):
         raise sql_error(SqlState.DATA_EXCEPTION, "array must be 1-D")
+    elements = elements[: DIMENSIONS_MAX + 1]  # `make` refuses that many.
     if None in elements:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "array must not contain nulls")
     return make(list(map(float, elements)), name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -11,9 +12,20 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import CACHED_LENGTH_MAX, PART_BYTES, Progress, joined, paced, paced_sort
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    ESCAPED_PARTS,
+    PART_BYTES,
+    Progress,
+    check_escapes,
+    joined,
+    paced,
+    paced_sort,
+    substituted,
+)
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import text as jsontext
+from txndb.sql.types.nested.arraytext import quote_element
 from txndb.sql.types.representations import (
     Representation,
     ValueKind,
@@ -24,10 +36,10 @@ from txndb.sql.types.representations import (
 from txndb.sql.types.whitespace import BLANKS
 
 Pairs = dict[str, str | None]
-_QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'
+_QUOTED: Final = rf'"((?>[^"\\]++|\\.){ESCAPED_PARTS}|)"'
 _PAIR: Final = re.compile(
-    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s=\\]++|\\.)++))\s*+=>'
-    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s\\]|\\.)(?>[^\s,\\]++|\\.)*+))\s*+(?:,|\Z)',
+    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s=\\]++|\\.){ESCAPED_PARTS}))\s*+=>'
+    rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s\\]|\\.)(?>(?>[^\s,\\]++|\\.){ESCAPED_PARTS}|)))\s*+(?:,|\Z)',
     re.DOTALL | re.ASCII,
 )
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
@@ -48,6 +60,8 @@ def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
         progress.add(3 * PART_BYTES + 2 * len(key) + 2 * len(value or ""))
         found.setdefault(key, value)
     keys = paced_sort(found, lambda key: (len(key.encode()), key))
+    if progress.bytes:  # Only a large value has been counted.
+        return "{" + joined(",", (f"{jsontext.quote(key)}:{jsontext.dump(found[key])}" for key in keys)) + "}"
     return msgspec.json.encode({key: found[key] for key in paced(keys)}).decode()
 
 
@@ -76,19 +90,20 @@ def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
     while at < end:
         found = _PAIR.match(text, at)
         if found is None:
+            check_escapes(text)
             raise sql_error(SqlState.SYNTAX_ERROR, f"syntax error in hstore, in the pair at position {at}")
         key = _unescape(found[1] or found[2] or "")
         value = _unescape(found[3] or found[4] or "")
-        yield key, None if found[4] and value.lower() == "null" else value
+        yield key, None if found[4] and value[:5].lower() == "null" else value
         at = found.end()
 
 
 def _unescape(text: str) -> str:
-    return _ESCAPE.sub(r"\1", text) if "\\" in text else text
+    return substituted(_ESCAPE, itemgetter(1), text) if "\\" in text else text
 
 
 def _quote(text: str | None) -> str:
-    return "NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return "NULL" if text is None else quote_element(text)
 
 
 def _format(value: str) -> str:

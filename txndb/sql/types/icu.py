@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.large_values import LONG_INPUT_LENGTH, check_length, check_room, pause
 
 _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))
 """ICU appends its major version to the names of its functions, except on macOS."""
@@ -23,6 +24,8 @@ _POINTER: Final = ctypes.c_void_p
 _INT: Final = ctypes.c_int32
 RULES_MARK: Final = "\0"
 """Separates a locale's name from the rules that are added to it. Wherever a locale is kept, it may have such rules."""
+KEYED_CHARS_MAX: Final = 8 * 1024 * 1024
+_KEY_BYTES_PER_CHAR: Final = 16
 RULES_CHARS_MAX: Final = 10_000
 _DEFAULT: Final = -1
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
@@ -156,6 +159,10 @@ class Collator:
 
     def key(self, text: str) -> bytes:
         """Return the sort key of a text. It ends with a zero byte, and contains no other."""
+        if len(text) > LONG_INPUT_LENGTH:
+            check_length(text, KEYED_CHARS_MAX, "text to compare under an ICU collation")
+            check_room(_KEY_BYTES_PER_CHAR * len(text))
+            pause(len(text) // 64)
         # Use native byte order, and drop the byte order mark.
         units = text.encode("utf-16", "surrogatepass")[2:]
         size = 2 * len(units) + 16

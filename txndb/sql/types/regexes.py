@@ -37,6 +37,7 @@ _TRIVIAL_SHARE: Final = 32
 """A search of a text that is this many times shorter than a quick one does not count as work."""
 _FEW_CHARACTERS: Final = 256
 _COMPILE_STEPS_PER_CHARACTER: Final = 4
+_GROUP_STACK_BYTES: Final = 64
 _AUTOMATON_CHARACTERS: Final = 3000
 """What the transitions that a `LazyPattern` remembers count as in the cache of patterns."""
 
@@ -401,13 +402,15 @@ class Compiled(NamedTuple):
     quick_characters: int
     size: int
     """Its length with counted repetitions expanded, plus the weight of `lazy`."""
+    stack_bytes: int
+    """The memory that backtracking may need for each character of the text."""
     lazy: LazyPattern | None
     """If this is set, `pattern` only finds where a match starts."""
 
 
 @text_cache(1024, lambda compiled: compiled.size)
 def _compiled(text: str, flags: str, longest: bool) -> Compiled:
-    if len(text) > PATTERN_CHARACTERS_MAX:
+    if max(len(text), len(flags)) > PATTERN_CHARACTERS_MAX:
         raise _too_complex()
     text, flags = _without_prefix(text, flags)
     options = _Options(flags)
@@ -432,7 +435,8 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     except (regex.error, RecursionError, OverflowError):
         raise _too_complex() from None
     steps = 0.0 if translator.repeats_group else _QUICK_STEPS / min(translator.ways, _QUICK_STEPS)
-    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))), size, lazy)
+    stack_bytes = _GROUP_STACK_BYTES * (1 + translator.groups) if translator.repeats_group else 0
+    return Compiled(pattern, int(steps ** (1 / (translator.repeats + 1))), size, stack_bytes, lazy)
 
 
 def _without_prefix(text: str, flags: str) -> tuple[str, str]:
@@ -457,13 +461,13 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
 
 def _search(compiled: Compiled, value: str, start: int) -> Match | None:
-    pattern, quick_characters, _, lazy = compiled
+    pattern, quick_characters, _, stack_bytes, lazy = compiled
     if len(value) <= quick_characters:
         if _TRIVIAL_SHARE * len(value) > quick_characters:
             pause(MOMENT_STEPS // 4)
         match = pattern.search(value, start)
     else:
-        match = timed(partial(pattern.search, value, start))
+        match = timed(partial(pattern.search, value, start), stack_bytes=stack_bytes * len(value))
     if lazy is None or match is None or UNCORRECTED.get():
         return match
     return lazy.match_at(value, match.start())
@@ -482,7 +486,9 @@ def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Itera
         pause(len(value) // 8)
         yield from compiled.pattern.finditer(value, start)
     else:
-        yield from all_matches(compiled.pattern, value, start, len(value) / _CHARACTERS_PER_S)
+        yield from all_matches(
+            compiled.pattern, value, start, len(value) / _CHARACTERS_PER_S, compiled.stack_bytes * len(value)
+        )
 
 
 def regex_match(value: str, pattern: str) -> bool:

@@ -16,7 +16,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
-from txndb.sql.large_values import paced, pause
+from txndb.sql.large_values import LONG_INPUT_LENGTH, paced, pause
 from txndb.sql.types import bits, lsn, macaddr, network, spellings, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
@@ -467,6 +467,8 @@ def _decode_uuid(data: bytes) -> bytes:
 
 def strip_blanks(value: str) -> str:
     """Remove trailing blanks, as the cast from CHAR(n) to text does."""
+    if len(value) > LONG_INPUT_LENGTH:
+        pause(len(value) // 1024)
     return value.rstrip(" ")
 
 

@@ -59,7 +59,7 @@ RUNTIME: Final[Mapping[str, Any]] = MappingProxyType(
         "date_diff": arithmetic.date_diff,
         "date_to_timestamp": calendar.date_to_timestamp,
         "timestamp_to_date": calendar.timestamp_to_date,
-        "long_text": strings.long_text,
+        "concatenate": strings.concatenate,
         "like": patterns.like,
         "not_like": patterns.not_like,
         "ilike": patterns.ilike,

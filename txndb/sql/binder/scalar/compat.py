@@ -2,6 +2,7 @@
 
 Index entries, generated columns and the places of rows in partitions were computed with the older results, so such a
 definition must go on computing them. A newer definition marks each corrected expression (`BindContext.corrects`).
+The body of an immutable routine counts as a definition, and is marked as a whole (`FunctionDesc.is_corrected`).
 
 An older call gets another name, so that the planner does not take it for the same call in a query. That is done only if
 its arguments allow the two results to differ. Other indexes therefore stay in use.

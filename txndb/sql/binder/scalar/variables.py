@@ -47,6 +47,8 @@ class Variables(msgspec.Struct, frozen=True):
     """The number of variables that can also be referenced as $1, $2 …"""
     conflict: str = "use_column"
     """How a name that matches both a variable and a column resolves: "use_column", "use_variable" or "error"."""
+    is_uncorrected: bool = False
+    """Whether the routine is immutable, and keeps the results that it had when it was stored (`compat`)."""
 
     def resolve(self, st: BindContext, node: ast.ColumnRef, column: Callable[[], Expr]) -> Expr:
         """Resolve a name to a variable or a column. `column` returns the column of that name, or raises."""
@@ -122,6 +124,8 @@ class Variables(msgspec.Struct, frozen=True):
                     return replace(
                         node, targets=tuple(replace(t, expr=e) for t in node.targets for e in fields(t.expr))
                     )
+                case ast.Correctable() if self.is_uncorrected:
+                    return replace(node, is_uncorrected=True)
                 case ast.Values():
                     return replace(
                         node, rows=tuple(tuple(e for item in r for e in fields(item)) for r in node.rows)

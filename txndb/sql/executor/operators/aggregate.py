@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import require_yield_points
-from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value
+from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value, is_unbounded
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.kept_values import KeptValues
@@ -280,7 +280,7 @@ def aggregate_operator(
     if keys:
         values = batch_value(new_gen(), keys[0]) if len(keys) == 1 else batch_project(new_gen(), keys)
     cells = {at: CellAggregate(call, at) for at, call in enumerate(calls) if keeps_values(call)}
-    if cells:
+    if cells or any(is_unbounded(call.type) for call in calls):
         require_yield_points()
     return HashAggregate(
         below,

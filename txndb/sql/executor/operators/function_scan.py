@@ -8,6 +8,7 @@ from itertools import zip_longest
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.functions import CATALOG_ROWS
 from txndb.sql.executor.codegen import Row
+from txndb.sql.functions.arguments import admit_arguments
 from txndb.sql.functions.lookup import resolve_set
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import SqlType
@@ -42,6 +43,7 @@ def _call(name: str, values: Row, arg_types: list[SqlType], ctx: EvalContext) ->
     found = resolve_set(name, tuple(arg_types))
     if found.strict and None in values:
         return ()
+    admit_arguments(name, values)
     rows: Iterable[Row] = found.fn(ctx, *values) if found.needs else found.fn(*values)
     return rows
 

@@ -15,6 +15,7 @@ import msgspec
 from txndb.errors import InternalError, TxndbError
 from txndb.memory.budget import SMALL_BYTES
 from txndb.sql.bridge import yield_point
+from txndb.sql.functions.arguments import admit_arguments
 from txndb.sql.large_values import estimated_bytes
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
@@ -67,6 +68,7 @@ def _evaluate(call: Call) -> Expr:
     if call.strict and any(v is None for v in values):
         return Const(call.type, None)
     try:
+        admit_arguments(call.name, values)
         value = call.fn(*values)
     except InternalError:
         raise

@@ -13,13 +13,14 @@ from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import PART_BYTES, Progress, pause, text_cache
+from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, substituted, text_cache
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation
 
 Node = tuple[Any, ...]
 
+PATH_CHARACTERS_MAX: Final = 1024 * 1024
 _DIGITS: Final = notation.DIGITS
 _TOKEN: Final = re.compile(
     rf"""\s*(?:
@@ -333,7 +334,7 @@ def _escaped(found: re.Match[str]) -> str:
 
 def _unescaped(text: str) -> str:
     try:
-        return _ESCAPE.sub(_escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
+        return substituted(_ESCAPE, _escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeDecodeError:
         detail = "Unicode surrogates must come in pairs."
         raise sql_error(
@@ -365,6 +366,7 @@ def like_regex(value: str, pattern: str, flags: str) -> bool:
 @text_cache(512)
 def parse(text: str) -> Node:
     """Parse a JSON path, and return its mode ("strict" or "lax") and its syntax tree."""
+    check_length(text, PATH_CHARACTERS_MAX, "jsonpath")
     return _Parser(text).whole()
 
 
@@ -379,7 +381,9 @@ def has_datetime_methods(path: str) -> bool:
 def canonical(text: str) -> str:
     """Convert the text of a path to a JSONPATH value, by parsing it and printing it as PostgreSQL does."""
     mode, tree = parse(text)
-    return ("strict " if mode == "strict" else "") + _text(tree, 0)
+    path = ("strict " if mode == "strict" else "") + _text(tree, 0)
+    check_length(path, PATH_CHARACTERS_MAX, "jsonpath")
+    return path
 
 
 _LEVELS: Final = {"or": 1, "and": 2, "compare": 4, "+": 5, "-": 5, "*": 6, "/": 6, "%": 6}

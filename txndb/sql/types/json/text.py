@@ -26,9 +26,13 @@ from txndb.sql.large_values import (
     FEW_PARTS,
     PART_BYTES,
     PAUSING,
+    PIECE_LENGTH,
     Pausing,
     Progress,
+    check_length,
     check_room,
+    converted,
+    counted,
     joined,
     paced,
     paced_sort,
@@ -41,6 +45,8 @@ from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 CACHED_CHARACTERS_MAX: Final = 10_000
 """`load` caches its result for JSONB texts that are shorter than this."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
+STRING_CHARACTERS_MAX: Final = 64 * 1024 * 1024
+"""The limit on the length of a string with its escapes, which is parsed in one step."""
 LOADED_AT_ONCE_MAX: Final = 1024 * 1024
 """`load` parses a text of up to this length in one call."""
 _MARK_BYTES: Final = {",": 40, "{": 200, "[": 80, '"': 25}
@@ -87,6 +93,8 @@ def canonical(text: str) -> str:
     """Validate a JSON text and convert it to a JSONB value, which is the same data in canonical form."""
     try:
         pause(len(text) // 32)
+        if len(text) > LOADED_AT_ONCE_MAX:
+            check_room(2 * getsizeof(text))
         made = dump(scan_whole(text, _read, _canonical_container))
         if "\\" in text:
             _check_escapes(text, made)
@@ -114,9 +122,7 @@ def _canonical_container(text: str, start: int) -> tuple[_Canonical, int]:
     for key, value, _, _ in container:
         members[key] = dump(value)
         progress.add(2 * PART_BYTES + len(key) + len(members[key]))
-    pairs = joined(
-        ", ", (f"{encode_basestring(key)}: {members[key]}" for key in paced_sort(members, _key_order))
-    )
+    pairs = joined(", ", (f"{quote(key)}: {members[key]}" for key in paced_sort(members, _key_order)))
     return _Canonical(f"{{{pairs}}}"), container.end
 
 
@@ -170,10 +176,21 @@ def _load_container(progress: Progress, text: str, start: int) -> tuple[Any, int
 _kept: Final = lru_cache(maxsize=512)(_load)
 
 
+def quote(text: str) -> str:
+    """Return a text as a JSON string, which may be six times as long."""
+    if len(text) <= PIECE_LENGTH:
+        return encode_basestring(text)
+    escaped = converted(lambda piece: encode_basestring(piece)[1:-1], text)
+    check_length(escaped, STRING_CHARACTERS_MAX, "JSON string")
+    quoted: str = counted(f'"{escaped}"')
+    check_room(getsizeof(quoted))  # The caller copies it into an array or an object.
+    return quoted
+
+
 def dump(value: Any) -> str:
     """Serialize Python objects, such as those from `load`, as canonical JSONB text."""
     if type(value) is str:
-        return encode_basestring(value)
+        return encode_basestring(value) if len(value) <= PIECE_LENGTH else quote(value)
     if value is None:
         return "null"
     if value is True or value is False:
@@ -181,10 +198,10 @@ def dump(value: Any) -> str:
     if type(value) is dict:
         if len(value) <= FEW_PARTS:
             keys = sorted(value, key=_key_order)
-            text = "{" + ", ".join([f"{encode_basestring(key)}: {dump(value[key])}" for key in keys]) + "}"
+            text = "{" + ", ".join([f"{quote(key)}: {dump(value[key])}" for key in keys]) + "}"
         else:
             keys = paced_sort(value, _key_order)
-            text = "{" + joined(", ", (f"{encode_basestring(key)}: {dump(value[key])}" for key in keys)) + "}"
+            text = "{" + joined(", ", (f"{quote(key)}: {dump(value[key])}" for key in keys)) + "}"
     elif type(value) is list:
         items = map(dump, value)
         text = "[" + (", ".join(items) if len(value) <= FEW_PARTS else joined(", ", items)) + "]"
@@ -212,10 +229,7 @@ def _indented(value: Any, line: str) -> str:
         return dump(value)
     inner = line + "    "
     if type(value) is dict:
-        items = (
-            f"{encode_basestring(key)}: {_indented(value[key], inner)}"
-            for key in paced_sort(value, _key_order)
-        )
+        items = (f"{quote(key)}: {_indented(value[key], inner)}" for key in paced_sort(value, _key_order))
     else:
         items = (_indented(item, inner) for item in value)
     opening, closing = "{}" if type(value) is dict else "[]"

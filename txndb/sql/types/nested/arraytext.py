@@ -15,7 +15,16 @@ from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import PART_BYTES, Progress, check_room, joined, paced
+from txndb.sql.large_values import (
+    ESCAPED_PARTS,
+    PART_BYTES,
+    Progress,
+    check_escapes,
+    check_room,
+    converted,
+    joined,
+    paced,
+)
 from txndb.sql.types.whitespace import BLANKS
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)
@@ -23,11 +32,14 @@ DIMENSIONS_MAX: Final = 6
 _BOUNDS: Final = re.compile(r"\s*((?:\[\s*[+-]?\d+(?::[+-]?\d+)?\s*\]\s*)+)=", re.ASCII)
 _BOUND: Final = re.compile(r"([+-]?\d+)(?::([+-]?\d+))?", re.ASCII)
 _TOKEN: Final = re.compile(
-    r'[ \t\n\r\v\f]*(?:([{},])|"((?>[^"\\]++|\\.)*+)"|((?>[^{},"\\]++|\\.)++))[ \t\n\r\v\f]*', re.DOTALL
+    rf'[ \t\n\r\v\f]*(?:([{{}},])|"((?>[^"\\]++|\\.){ESCAPED_PARTS}|)"'
+    rf'|((?>[^{{}},"\\]++|\\.){ESCAPED_PARTS}))[ \t\n\r\v\f]*',
+    re.DOTALL,
 )
 
 
 def _malformed(text: str, detail: str) -> NoReturn:
+    check_escapes(text)
     raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed array literal: "{text}"', detail=detail)
 
 
@@ -104,7 +116,7 @@ def _element(token: re.Match[str], parse_element: Callable[[str], Datum]) -> Dat
     if token[2] is not None:
         return parse_element(_unescaped(token[2]))
     raw = _without_blanks(token[3])
-    if raw.lower() == "null":
+    if len(raw) == 4 and raw.lower() == "null":
         return None
     return parse_element(_unescaped(raw))
 
@@ -161,9 +173,15 @@ def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
     if isinstance(item, list):
         return format_array(item, format_element)
     text = format_element(item)
-    if not text or text.lower() == "null" or _NEEDS_QUOTES.search(text):
-        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    if not text or (len(text) == 4 and text.lower() == "null") or _NEEDS_QUOTES.search(text):
+        return quote_element(text)
     return text
+
+
+def quote_element(text: str, quote_escape: str = '\\"') -> str:
+    """Put a text in double quotes, and escape the quotes and backslashes in it."""
+    escaped = converted(lambda piece: piece.replace("\\", "\\\\").replace('"', quote_escape), text)
+    return f'"{escaped}"'
 
 
 def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:
@@ -173,7 +191,7 @@ def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum
 
 
 def format_vector(value: Sequence[Datum], format_element: Callable[[Datum], str]) -> str:
-    return " ".join(format_element(item) for item in value)
+    return joined(" ", map(format_element, value))
 
 
 _RECORD_QUOTES: Final = re.compile(r'[(),"\\\s]')
@@ -188,6 +206,6 @@ def format_record(value: Sequence[Datum]) -> str:
             continue
         text = ("t" if item else "f") if isinstance(item, bool) else str(item)
         if not text or _RECORD_QUOTES.search(text):
-            text = '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
+            text = quote_element(text, '""')
         parts.append(text)
-    return "(" + ",".join(parts) + ")"
+    return f"({joined(',', parts)})"

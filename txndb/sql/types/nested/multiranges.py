@@ -13,7 +13,14 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import PART_BYTES, Progress, paced, paced_sort
+from txndb.sql.large_values import (
+    PART_BYTES,
+    PIECE_LENGTH,
+    Progress,
+    joined,
+    paced,
+    paced_sort,
+)
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
@@ -29,7 +36,17 @@ _NO_MEMBERS: Final = re.compile(r"\{\s*+\}")
 
 
 def members(value: str) -> list[str]:
-    return [] if value == EMPTY else value.split()
+    if len(value) <= PIECE_LENGTH:
+        return [] if value == EMPTY else value.split()
+    ranges_in_order: list[str] = []
+    progress = Progress()
+    start = 0
+    while start < len(value):
+        end = value.find(" ", start + PIECE_LENGTH) + 1 or len(value)
+        progress.add(end - start + PART_BYTES * value.count(" ", start, end))
+        ranges_in_order += value[start:end].split()
+        start = end
+    return progress.finish(ranges_in_order)
 
 
 def make(values: Iterable[str]) -> str:
@@ -40,7 +57,7 @@ def make(values: Iterable[str]) -> str:
     for value in values:
         progress.add(2 * PART_BYTES + 4 * len(value))
         given += members(value)
-    for one in paced(paced_sort(given, ranges.order_key)):
+    for one in paced(paced_sort(given, ranges.order_key), PART_BYTES):
         if made and (ranges.overlaps(made[-1], one) or ranges.adjacent(made[-1], one)):
             made[-1] = ranges.merge(made[-1], one)
         else:
@@ -76,24 +93,25 @@ def parse(text: str, parse_range: Callable[[str], str]) -> str:
 
 
 def order_key(value: str) -> tuple[Any, ...]:
-    return tuple(map(ranges.order_key, members(value)))
+    return tuple(map(ranges.order_key, paced(members(value), 5 * PART_BYTES)))
 
 
 def key_form(value: str) -> bytes:
-    return b"".join(map(ranges.key_form, members(value)))
+    return joined(b"", map(ranges.key_form, members(value)))
 
 
 def hull(value: str) -> str:
     """Return the smallest range that contains the multirange."""
-    found = members(value) or [EMPTY]
-    return ranges.merge(found[0], found[-1])
+    return ranges.merge(value.partition(" ")[0], value.rpartition(" ")[2]) if value else EMPTY
 
 
 def intersection(a: str, b: str) -> str:
     ones = members(a)[::-1]
     others = members(b)[::-1]
     found = []
+    progress = Progress()
     while ones and others:
+        progress.add(3 * PART_BYTES)
         found.append(ranges.intersection(ones[-1], others[-1]))
         (ones if ranges.not_right_of(ones[-1], others[-1]) else others).pop()
     return make(found)
@@ -102,7 +120,7 @@ def intersection(a: str, b: str) -> str:
 def _gaps(value: str) -> Iterator[str]:
     lower = None
     included = False
-    for one in filter(None, map(ranges.parts, members(value))):
+    for one in filter(None, map(ranges.parts, paced(members(value), 2 * PART_BYTES))):
         if one.lower is not None:
             yield ranges.make(0, lower, one.lower, included, not one.lower_included)
         if one.upper is None:
@@ -117,4 +135,4 @@ def difference(a: str, b: str) -> str:
 
 
 def contains_element(value: str, element: Datum) -> bool:
-    return any(ranges.contains_element(one, element) for one in members(value))
+    return any(ranges.contains_element(one, element) for one in paced(members(value)))

@@ -11,6 +11,8 @@ import unicodedata
 from functools import cache
 from typing import Final
 
+from txndb.sql.large_values import converted
+
 _REGULAR: Final = """
 c0-19e 1a0-1e1 1e4-1fb 200-21f 221 224-249 24c-2ab 300-362 386-3ce 1d00-1d0f 1d18-1d22 1d6b-1d99 1e00-1e9a 1ea0-1f70
 1f72 1f74 1f76 1f78 1f7a 1f7c 1f80-1fba 1fbc 1fc2-1fc8 1fca 1fcc 1fd0-1fd2 1fd6-1fda 1fe0-1fe2 1fe4-1fea 1fec 1ff2-1ff8
@@ -52,4 +54,4 @@ def _replacements() -> dict[int, str]:
 
 
 def remove_accents(text: str) -> str:
-    return text if text.isascii() else text.translate(_replacements())
+    return text if text.isascii() else converted(lambda piece: piece.translate(_replacements()), text)

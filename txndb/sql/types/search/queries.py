@@ -14,8 +14,15 @@ from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import PART_BYTES, Progress, text_cache
-from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted, unquoted
+from txndb.sql.large_values import PART_BYTES, Progress, check_length, text_cache
+from txndb.sql.types.search.vectors import (
+    INPUT_CHARACTERS_MAX,
+    POSITION_MAX,
+    QUOTED,
+    WEIGHTS,
+    quoted,
+    unquoted,
+)
 
 
 class Lexeme(NamedTuple):
@@ -97,6 +104,7 @@ class _Parser:
 
 def parse(text: str, operand: Callable[[Lexeme], Query] = lambda lexeme: lexeme) -> Query:
     """Parse a query. `operand` converts each written operand to a subquery."""
+    check_length(text, INPUT_CHARACTERS_MAX, "input for tsquery")
     return _Parser(text, operand).whole() if text.strip() else None
 
 

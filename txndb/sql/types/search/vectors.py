@@ -12,7 +12,18 @@ from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import PART_BYTES, Progress, check_room, paced, paced_sort, pause, text_cache
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    PART_BYTES,
+    Progress,
+    check_length,
+    check_room,
+    paced,
+    paced_sort,
+    pause,
+    substituted,
+    text_cache,
+)
 
 Places = dict[int, int]
 """Maps a lexeme's positions, in ascending order, to their weights: from 0 for D to 3 for A."""
@@ -23,6 +34,10 @@ POSITION_MAX: Final = 16383
 LEXEME_BYTES_MAX: Final = 2046
 _PLACES_MAX: Final = 256
 _BYTES_MAX: Final = 1048575
+INPUT_CHARACTERS_MAX: Final = 8 * 1024 * 1024
+"""The limit on the text of a tsvector or a tsquery."""
+_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_QUOTED_ESCAPE: Final = re.compile(r"[\\'](.)", re.DOTALL)
 QUOTED: Final = r"'(?>[^'\\]++|\\.|'')++'"
 _PLACE: Final = r"0*[1-9][0-9]{0,8}[A-Da-d*]?"
 _ENTRY: Final = re.compile(
@@ -44,8 +59,10 @@ def quoted(lexeme: str) -> str:
 
 def unquoted(text: str) -> str:
     if text[0] != "'":
-        return re.sub(r"(?s)\\(.)", r"\1", text)
-    return re.sub(r"(?s)[\\'](.)", r"\1", text[1:-1]) if "\\" in text or "''" in text else text[1:-1]
+        return substituted(_ESCAPE, itemgetter(1), text)
+    return (
+        substituted(_QUOTED_ESCAPE, itemgetter(1), text[1:-1]) if "\\" in text or "''" in text else text[1:-1]
+    )
 
 
 def _entries(text: str) -> Iterator[tuple[str, Places]]:
@@ -67,6 +84,8 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
 @text_cache(16)
 def load(value: str) -> Vector:
     """Parse a TSVECTOR value. Callers must not change the result."""
+    if len(value) > CACHED_LENGTH_MAX:
+        check_room(PART_BYTES * (5 * value.count("' ") + 5 * value.count("':") + value.count(",")))
     return dict(_entries(value))
 
 
@@ -118,6 +137,7 @@ def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -
 
 
 def canonical(text: str) -> str:
+    check_length(text, INPUT_CHARACTERS_MAX, "input for tsvector")
     return make(_entries(text))
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.large_values import substituted
 from txndb.sql.types.whitespace import BLANKS
 from txndb.text.lexical import QUOTED_IDENTIFIER, WORD
 
@@ -74,7 +75,7 @@ def unistr(text: str) -> str:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid Unicode code point: {code:04X}")
         return chr(code)
 
-    made = _ESCAPE.sub(character, text)
+    made = substituted(_ESCAPE, character, text)
     try:  # pairs of surrogates are one character
         return made.encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeDecodeError:

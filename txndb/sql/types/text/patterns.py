@@ -15,7 +15,7 @@ import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import pause, text_cache
+from txndb.sql.large_values import PART_BYTES, check_length, check_room, paced, pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.match_time import timed
 
@@ -25,6 +25,7 @@ Run = list[str | None]
 COMPILED_CHARS_MAX: Final = 256
 """A longer run with the wildcard `_` is compiled in parts, because that takes ten microseconds for each character."""
 CHARS_PER_STEP: Final = 512
+PATTERN_CHARS_MAX: Final = 8 * 1024 * 1024
 UNTIMED_COMPARISONS_MAX: Final = 100_000
 
 
@@ -62,7 +63,7 @@ def _in_order(first: Run, middle: list[Run], last: Run) -> Matcher:
     ends = _test_at(last)
     start = len(first)
     least = len(first) + len(last)
-    finders = [_finder(run) for run in middle]
+    finders = [_finder(run) for run in paced(middle)]
 
     def test(value: str) -> bool:
         end = len(value) - len(last)
@@ -109,8 +110,17 @@ def _unfinished(passes: Matcher) -> Matcher:
     return test
 
 
+def _admit(pattern: str) -> None:
+    """Check that a pattern may be taken apart into its characters, with a function for each `%`."""
+    if len(pattern) > CHARS_PER_STEP:
+        check_length(pattern, PATTERN_CHARS_MAX, "LIKE pattern")
+        each_bytes = 16 if pattern.isascii() else 16 + PART_BYTES
+        check_room(each_bytes * len(pattern) + 8 * PART_BYTES * pattern.count("%"))
+
+
 def _runs(pattern: str, escape: str) -> list[Run]:
     """Split a LIKE pattern into the segments between its `%` wildcards. Only the first and the last can be empty."""
+    _admit(pattern)
     runs: list[Run] = [[]]
     at = 0
     while at < len(pattern):
@@ -245,9 +255,12 @@ def like_escape(pattern: str, escape: str) -> str:
         return pattern
     if not escape:
         return pattern.replace("\\", "\\\\")
-    out = []
+    _admit(pattern)
+    out: list[str] = []
     at = 0
     while at < len(pattern):
+        if len(out) % CHARS_PER_STEP == CHARS_PER_STEP - 1:
+            pause(CHARS_PER_STEP // 16)
         character = pattern[at]
         if character == escape:
             at += 1

@@ -10,11 +10,22 @@ import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import PART_BYTES, check_room, text_cache
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    CHUNK_PARTS,
+    PART_BYTES,
+    character_bytes,
+    check_length,
+    check_room,
+    joined,
+    paced,
+    text_cache,
+)
 from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
-from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
+from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, join, too_long
 
 _WHOLE: Final = 0
+_TEMPLATE_CHARACTERS_MAX: Final = 4 * 1024 * 1024
 
 
 def _not_global(function: str, flags: str, hint: str = "") -> None:
@@ -46,7 +57,11 @@ def _replacement(template: str) -> tuple[str | int, ...]:
     \1 to \9 refer to groups, \& refers to the whole match (group 0), and \\ is a literal backslash.
     """
     parts: list[str | int] = []
-    for piece in regex.split(r"(\\[1-9&\\])", template):
+    if "\\" not in template:
+        return (template,)
+    check_length(template, _TEMPLATE_CHARACTERS_MAX, "replacement with backslashes")
+    check_room(2 * PART_BYTES * template.count("\\"))
+    for piece in paced(regex.split(r"(\\[1-9&\\])", template)):
         if regex.fullmatch(r"\\[1-9&]", piece):
             parts.append(_WHOLE if piece == r"\&" else int(piece[1]))
         elif piece:
@@ -59,9 +74,11 @@ def _expand_template(template: tuple[str | int, ...], found: Match) -> str:
     if len(template) == 1 and isinstance(template[0], str):
         return template[0]
     groups = found.re.groups
-    return "".join(
-        part if isinstance(part, str) else found[part] or "" if part <= groups else "" for part in template
+    parts = (
+        part if isinstance(part, str) else found[part] or "" if part <= groups else ""
+        for part in paced(template)
     )
+    return "".join(parts) if len(template) * len(found.string) <= CACHED_LENGTH_MAX else joined("", parts)
 
 
 def regexp_replace(value: str, pattern: str, replacement: str, flags: str = "") -> str:
@@ -94,6 +111,9 @@ def _check_room_for(parts: Sized, objects_each: int = 1) -> None:
 
 
 def _groups(found: Match) -> list[str | None]:
+    if len(found.string) > CHUNK_PARTS:  # Nested groups each copy the text.
+        length = sum(found.end(group) - found.start(group) for group in range(1, found.re.groups + 1))
+        check_room(length * character_bytes(found.string))
     return list(found.groups()) if found.re.groups else [found[0]]
 
 
@@ -142,7 +162,8 @@ def regexp_replace_from(
                 too_long()
         if number == count:
             break
-    return "".join(out) + value[at:]
+    out.append(value[at:])
+    return join("", out)
 
 
 def regexp_like(value: str, pattern: str, flags: str = "") -> bool:

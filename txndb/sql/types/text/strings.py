@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
+from itertools import filterfalse
 from typing import AnyStr, Final, NoReturn
 
 from txndb.errors import sql_error
@@ -15,7 +16,9 @@ from txndb.sql.large_values import (
     CHUNK_PARTS,
     PART_BYTES,
     Progress,
+    character_bytes,
     check_room,
+    converted,
     counted,
     joined,
     paced,
@@ -25,9 +28,10 @@ from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
+_SPLIT_AT_ONCE_MAX: Final = 1024 * 1024
 INT4_MAX: Final = 2**31 - 1
 PIECE_LENGTH: Final = 256 * 1024
-"""A long value is trimmed or translated in pieces of at most this length, with pauses between them."""
+"""A long value is trimmed in pieces of at most this length, with pauses between them."""
 
 
 def too_long() -> NoReturn:
@@ -35,30 +39,30 @@ def too_long() -> NoReturn:
     raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, "requested length too large")
 
 
-def _bounded(length: int) -> None:
+def _bounded(length: int, *parts: str | bytes) -> None:
+    """Check that a string of this length may be built from the characters of `parts`."""
     if length > CACHED_LENGTH_MAX:
         if length > TEXT_CHARACTERS_MAX:
             too_long()
-        check_room(length)
-
-
-def long_text(value: Datum) -> Datum:
-    """Check and count the result of a concatenation."""
-    if len(value) > TEXT_CHARACTERS_MAX:
-        too_long()
-    return counted(value)
+        check_room(length * max(map(character_bytes, parts), default=1))
 
 
 def concatenate(a: Datum, b: Datum) -> Datum:
     """text || text and bytea || bytea."""
-    _bounded(len(a) + len(b))
-    return a + b
+    if len(a) + len(b) <= CACHED_LENGTH_MAX:
+        return a + b
+    _bounded(len(a) + len(b), a, b)
+    return counted(a + b)
 
 
-def join(separator: str, texts: list[str]) -> str:
+def join(separator: AnyStr, texts: list[AnyStr]) -> AnyStr:
     """The texts with the separator between them."""
-    _bounded(len(separator) * len(texts))
-    check_room(sum(map(len, texts)))
+    length = len(separator) * len(texts)
+    _bounded(length)
+    length += sum(map(len, texts))
+    if length > CACHED_LENGTH_MAX:
+        wide = [separator, *filterfalse(str.isascii, texts)] if isinstance(separator, str) else [separator]
+        check_room(length * max(map(character_bytes, paced(wide))))
     return separator.join(texts)
 
 
@@ -121,8 +125,11 @@ def strpos(value: AnyStr, part: AnyStr) -> int:
 def replace(value: str, old: str, new: str) -> str:
     if not old:
         return value
-    if len(value) * len(new) > TEXT_CHARACTERS_MAX:
-        _bounded(value.count(old) * len(new))
+    if len(value) * len(new) > PIECE_LENGTH:
+        count = value.count(old)
+        _bounded(count * len(new))
+        check_room((len(value) + count * (len(new) - len(old))) * max(map(character_bytes, (value, new))))
+        pause(len(value) // CHUNK_PARTS)
     return value.replace(old, new)
 
 
@@ -151,13 +158,13 @@ def _padding(value: str, length: int, fill: str) -> str:
     if missing <= 0 or not fill:
         return ""
     _bounded(length)
+    if length > CACHED_LENGTH_MAX:  # The padding is copied into the result.
+        check_room(2 * length * max(map(character_bytes, (value, fill))))
     return (fill * (missing // len(fill) + 1))[:missing]
 
 
 def repeat(value: str, count: int) -> str:
-    _bounded(len(value) * count)
-    if not value.isascii():
-        check_room(4 * len(value) * count)
+    _bounded(len(value) * count, value)
     return value * max(count, 0)
 
 
@@ -169,10 +176,16 @@ def _split(value: str, delimiter: str, most: int = -1) -> list[str]:
     """Split at the first `most` delimiters, or at all for -1."""
     if not delimiter:
         return [value]
-    if len(value) > CACHED_LENGTH_MAX:
-        count = value.count(delimiter)
-        check_room(len(value) + PART_BYTES * (count if most < 0 else min(most, count)))
-    return value.split(delimiter, most)
+    if len(value) <= CACHED_LENGTH_MAX:
+        return value.split(delimiter, most)
+    count = value.count(delimiter)
+    count = count if most < 0 else min(most, count)
+    check_room(len(value) + PART_BYTES * count)
+    parts = [value]
+    while len(parts) <= count:
+        pause(len(parts[-1]) // CHUNK_PARTS)
+        parts += parts.pop().split(delimiter, min(_SPLIT_AT_ONCE_MAX, count - len(parts)))
+    return parts
 
 
 def split_part(value: str, delimiter: str, field: int) -> str:
@@ -244,7 +257,7 @@ def decode(text: str, form: str) -> bytes:
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
 
 
-def _decode_base64(text: str) -> bytes:
+def _base64_symbols(text: str) -> str:
     body = re.sub(r"[ \t\r\n]", "", text)
     bad = re.search(r"[^A-Za-z0-9+/=]", body)
     if bad is not None:
@@ -252,8 +265,12 @@ def _decode_base64(text: str) -> bytes:
             SqlState.INVALID_PARAMETER_VALUE,
             f'invalid symbol "{bad[0]}" found while decoding base64 sequence',
         )
+    return body
+
+
+def _decode_base64(text: str) -> bytes:
     try:
-        return base64.b64decode(body, validate=True)
+        return base64.b64decode(converted(_base64_symbols, text), validate=True)
     except binascii.Error:
         hint = "Input data is missing padding, is truncated, or is otherwise corrupted."
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "invalid base64 end sequence", hint=hint) from None
@@ -285,12 +302,13 @@ def quote_ident(name: str) -> str:
     """
     if _PLAIN_IDENTIFIER.match(name) and name not in _QUOTED_WORDS:
         return name
-    return '"' + name.replace('"', '""') + '"'
+    escaped = converted(lambda piece: piece.replace('"', '""'), name)
+    return f'"{escaped}"'
 
 
 def quote_literal(value: str) -> str:
-    quoted = value.replace("'", "''")
-    return "E'" + quoted.replace("\\", "\\\\") + "'" if "\\" in quoted else f"'{quoted}'"
+    escaped = converted(lambda piece: piece.replace("'", "''").replace("\\", "\\\\"), value)
+    return f"E'{escaped}'" if "\\" in value else f"'{escaped}'"
 
 
 def quote_nullable(value: str | None) -> str:
@@ -301,10 +319,7 @@ def translate(value: str, old: str, new: str) -> str:
     table: dict[int, str | None] = {}
     for at, have in enumerate(paced(old)):
         table.setdefault(ord(have), new[at] if at < len(new) else None)
-    if len(value) <= PIECE_LENGTH:
-        return value.translate(table)
-    starts = range(0, len(value), PIECE_LENGTH)
-    return joined("", (value[start : start + PIECE_LENGTH].translate(table) for start in starts))
+    return converted(lambda piece: piece.translate(table), value)
 
 
 def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -> AnyStr:
@@ -312,6 +327,8 @@ def overlay(value: AnyStr, part: AnyStr, start: int, count: int | None = None) -
     if start <= 0:
         raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     int4_of(start + count)
+    if len(value) + len(part) > CACHED_LENGTH_MAX:
+        check_room(2 * (len(value) + len(part)) * max(character_bytes(value), character_bytes(part)))
     return value[: start - 1] + part + value[max(start - 1 + count, 0) :]
 
 
@@ -373,8 +390,9 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
         width = _format_number(given.lstrip("-"))
         length += max(width, len(text))
         _bounded(length)
+        progress.add(max(width, len(text)) * character_bytes(text))
         out.append(text.ljust(width) if found["flag"] or given[0] == "-" else text.rjust(width))
-    return "".join(out) + template[at:]
+    return join("", [*out, template[at:]])
 
 
 def _format_number(digits: str) -> int:

@@ -1,0 +1,7 @@
+"""Calls every built-in function, operator, aggregate and cast with very large arguments.
+
+    python -m tests.fuzz.large_arguments [--every N] [--megabytes N] [--patience SECONDS] [PATTERN]
+
+A call must charge its memory before it uses it, and must yield or fail within about a second. `calls` lists the calls,
+`values` builds their arguments, and `measure` runs and judges them.
+"""
