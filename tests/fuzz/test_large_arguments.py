@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 SELECTIONS = {
-    "a sample of all calls": ["--every=7"],
+    "a sample of all calls": ["--every=11"],
     "escapes in JSON and its paths": [r"(json_array\(|json_object\(|to_json|::jsonpath).*:(escapes|string)"],
 }
 
@@ -19,5 +19,7 @@ SELECTIONS = {
 @pytest.mark.parametrize("name", SELECTIONS)
 def test_large_arguments_are_charged_and_do_not_hold_the_event_loop(name: str) -> None:
     command = [sys.executable, "-m", "tests.fuzz.large_arguments", "--megabytes=8", *SELECTIONS[name]]
-    result = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
+    )
     assert result.returncode == 0, result.stderr

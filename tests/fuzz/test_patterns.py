@@ -38,6 +38,7 @@ EXAMPLE_LOCALS = {
 The test needs them to compile the patterns that are built at run time.
 """
 EXEMPT = {
+    "sql.types.lazy_regexes.LazyPattern": "It compiles single characters of a user's pattern, and timed lookarounds.",
     "server.disk.s3._check_environment": "It reads only the node's environment.",
     "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",
     "sim.recording._Observer": "It reads only the simulator's events.",

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.bridge import yield_point
+from txndb.sql.large_values import pause
 from txndb.sql.types.context import DEFAULT_CONTEXT
 from txndb.sql.types.representations import INT4, parse_bool
 from txndb.sql.types.search import matching, queries, words
@@ -266,6 +267,7 @@ def headline(
     *,
     has_shortest_covers: bool = False,
 ) -> str:
+    pause(1 + (len(query) + len(options)) // 4)
     given = _options(options)
     found = _Text(configuration, text, _without_weights(queries.load(query)), given)
     covers = found.shortest_covers() if has_shortest_covers else found.covers()

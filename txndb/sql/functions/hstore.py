@@ -73,6 +73,11 @@ def _contains(a: str, b: str) -> bool:
     return all(map(load(a).items().__contains__, paced(load(b).items())))
 
 
+def _difference(a: str, b: str) -> str:
+    removed = load(b).items()
+    return make(pair for pair in paced(load(a).items()) if pair not in removed)
+
+
 def _flat(value: str) -> list[str | None]:
     return [text for pair in paced(load(value).items()) for text in pair]
 
@@ -145,7 +150,7 @@ def _operators() -> Iterator[Builtin]:
     yield from _both("@>", "hs_contains", pair, BOOL, _contains)
     yield from _both("<@", "hs_contained", pair, BOOL, swapped(_contains))
     yield from _both("||", "hs_concat", pair, HSTORE, lambda a, b: make((load(a) | load(b)).items()))
-    yield from _both("-", "delete", pair, HSTORE, lambda a, b: make(load(a).items() - load(b).items()))
+    yield from _both("-", "delete", pair, HSTORE, _difference)
     yield from _both("-", "delete", key, HSTORE, _without)
     yield from _both("-", "delete", keys, HSTORE, _without)
     yield from _both("%%", "hstore_to_array", (HSTORE,), TEXT_ARRAY, _flat)

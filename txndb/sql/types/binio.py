@@ -136,8 +136,8 @@ def _encode_range(oid: int, ctx: EvalContext, value: str) -> bytes:
 
 def _encode_multirange(encode: Encoder, value: str) -> bytes:
     """Encode the number of ranges, then each range with its length."""
-    parts = list(map(encode, multiranges.members(value)))
-    return _INT4.pack(len(parts)) + b"".join(_INT4.pack(len(part)) + part for part in parts)
+    parts = list(map(encode, paced(multiranges.members(value), PART_BYTES)))
+    return _INT4.pack(len(parts)) + joined(b"", (_INT4.pack(len(part)) + part for part in parts))
 
 
 def _decode_multirange(decode: Decoder, data: bytes) -> str:

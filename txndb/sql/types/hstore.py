@@ -25,7 +25,7 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import text as jsontext
-from txndb.sql.types.nested.arraytext import quote_element
+from txndb.sql.types.quoting import quote_element
 from txndb.sql.types.representations import (
     Representation,
     ValueKind,

@@ -43,6 +43,7 @@ def _check_length(label: str) -> None:
 
 
 def labels_of(path: str) -> list[str]:
+    pause(len(path) // 256)
     return path.split(".") if path else []
 
 

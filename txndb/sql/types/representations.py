@@ -30,7 +30,7 @@ from txndb.sql.types.numeric.decimals import DIGITS_BEFORE_POINT_MAX, INFINITY, 
 from txndb.sql.types.numeric.floats import format_float, format_float4, to_single, toward_exact
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.spellings import with_rare_spellings
-from txndb.sql.types.whitespace import BLANKS
+from txndb.sql.types.whitespace import as_keyword
 
 Parser = Callable[[str, EvalContext], Datum]
 Formatter = Callable[[Datum], str]
@@ -130,7 +130,7 @@ def parse_bool(text: str, ctx: EvalContext) -> bool:
     """Parse a boolean: 1, 0, or a unique prefix of true, false, yes, no, on or off."""
     if text in _BOOL_TEXTS:
         return _BOOL_TEXTS[text]
-    word = text.strip(BLANKS).lower()
+    word = as_keyword(text)
     if word in ("1", "0"):
         return word == "1"
     if word and word != "o":
@@ -143,7 +143,7 @@ def parse_bool(text: str, ctx: EvalContext) -> bool:
 def _special_float(
     type_name: str, text: str, ctx: EvalContext, parse: Callable[[str, EvalContext], float]
 ) -> float:
-    word = text.strip(BLANKS).lower()
+    word = as_keyword(text)
     if not _FLOAT_SPECIAL.fullmatch(word):
         if spellings.may_respell(text, ctx) and (usual := spellings.usual_float(text)) != text:
             return parse(usual, ctx)

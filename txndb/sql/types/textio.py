@@ -15,6 +15,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.large_values import joined
 from txndb.sql.types import spellings
 from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
@@ -254,7 +255,7 @@ def _ranges_formatter(oid: int, ctx: EvalContext) -> Formatter:
         return format_range(value, built_in or text_formatter(range_subtype(oid, ctx), ctx))
 
     if is_multirange(oid):
-        return lambda value: "{" + ",".join(map(format_one, multiranges.members(value))) + "}"
+        return lambda value: "{" + joined(",", map(format_one, multiranges.members(value))) + "}"
     return format_one
 
 

@@ -416,8 +416,7 @@ class SelectBinder:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")
             plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
-        if select.group_by and _has_subquery((select.targets, select.having, self.query.order_by)):
-            plan = self._bind_keys_for_subqueries(plan)
+        plan = self._bind_keys_for_subqueries(plan)
         targets = self._targets()
         if self.st.resolving(select):
             self._bind_windows()
@@ -472,7 +471,10 @@ class SelectBinder:
 
     def _bind_keys_for_subqueries(self, plan: Logical) -> Logical:
         """Prepare the GROUP BY keys that a subquery may read, or that contain one, before the select list is bound."""
-        keys = list(all_keys(self.select.group_by))
+        select = self.select
+        if not (select.group_by and _has_subquery((select.targets, select.having, self.query.order_by))):
+            return plan
+        keys = list(all_keys(select.group_by))
         for number, target in enumerate(self.select.targets, 1):
             names = (ast.Literal("integer", number), ast.ColumnRef((target.alias or "",)))
             if isinstance(target.expr, ast.ColumnRef) and any(name in keys for name in names):

@@ -21,10 +21,10 @@ from txndb.sql.large_values import (
     Progress,
     check_escapes,
     check_room,
-    converted,
     joined,
     paced,
 )
+from txndb.sql.types.quoting import quote_element
 from txndb.sql.types.whitespace import BLANKS
 
 _NEEDS_QUOTES: Final = re.compile(r'[{}",\\\s]', re.ASCII)
@@ -176,12 +176,6 @@ def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
     if not text or (len(text) == 4 and text.lower() == "null") or _NEEDS_QUOTES.search(text):
         return quote_element(text)
     return text
-
-
-def quote_element(text: str, quote_escape: str = '\\"') -> str:
-    """Put a text in double quotes, and escape the quotes and backslashes in it."""
-    escaped = converted(lambda piece: piece.replace("\\", "\\\\").replace('"', quote_escape), text)
-    return f'"{escaped}"'
 
 
 def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:

@@ -21,6 +21,7 @@ from txndb.sql.large_values import text_cache
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.nested.fields import read_field
 from txndb.sql.types.nested.range_bounds import MARK, KeyedBound, bound_of, read_bound, value_of
+from txndb.sql.types.whitespace import as_keyword
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {
@@ -143,7 +144,7 @@ def _malformed(text: str, detail: str) -> NoReturn:
 def parse_range(oid: int, text: str, parse: Callable[[str], Datum]) -> str:
     """Parse a range literal, using `parse` for each bound."""
     body = text.strip(" \t\n\r\v\f")
-    if body.lower() == EMPTY:
+    if as_keyword(body) == EMPTY:
         return EMPTY
     if body[:1] not in ("[", "("):
         _malformed(text, "Missing left parenthesis or bracket.")

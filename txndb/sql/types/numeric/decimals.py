@@ -29,7 +29,7 @@ from typing import Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.types.whitespace import BLANKS
+from txndb.sql.types.whitespace import as_keyword
 
 VARLENA_HEADER_BYTES: Final = 4
 """PostgreSQL adds this to the length or precision kept in a typmod."""
@@ -114,7 +114,7 @@ def parse_numeric(text: str) -> Decimal:
         return value if value else value.copy_abs()
     match = _TEXT.match(text)
     if match is None:
-        word = text.strip(BLANKS).lower()
+        word = as_keyword(text)
         if not _SPECIAL.fullmatch(word):
             raise sql_error(
                 SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type numeric: "{text}"'

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.large_values import text_cache
+from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import POSITION_MAX, Places, Vector
@@ -25,6 +25,7 @@ _BY_LENGTH: Final = 1 | 2 | 8 | 16
 
 
 def _named(vector: Vector, lexeme: Lexeme) -> list[str]:
+    pause(1 + lexeme.prefix * len(vector) // 32)
     if lexeme.prefix:
         return [text for text in vector if text.startswith(lexeme.text)]
     return [lexeme.text] if lexeme.text in vector else []

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import PART_BYTES, Progress, check_length, text_cache
+from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, text_cache
 from txndb.sql.types.search.vectors import (
     INPUT_CHARACTERS_MAX,
     POSITION_MAX,
@@ -119,6 +119,7 @@ def _without_gaps(query: Query) -> tuple[Query, int, int]:
     """
     if not isinstance(query, Joined):
         return query, 0, 0
+    pause()
     (left, before, between) = _without_gaps(query.left)
     (right, more, after) = _without_gaps(query.right)
     phrase = query.sign == "<"
@@ -143,6 +144,7 @@ def _text(query: Query, outer: float, exact: bool) -> str:
     if isinstance(query, Lexeme):
         marks = "*" * query.prefix + "".join(WEIGHTS[at] for at in (3, 2, 1, 0) if query.weights >> at & 1)
         return quoted(query.text) + (marks and ":" + marks)
+    pause()
     level = _LEVELS[query.sign]
     sign = query.sign
     if sign == "!":
@@ -168,6 +170,7 @@ def _without_negations(query: Query) -> Query:
         return query
     if query.sign == "!":
         return None
+    pause()
     left = _without_negations(query.left)
     right = _without_negations(query.right)
     if left and right:
@@ -185,6 +188,7 @@ def nodes(query: Query) -> Iterator[Lexeme | Joined]:
     todo = [query]
     while todo:
         if (one := todo.pop()) is not None:
+            pause()
             yield one
             todo += one[1:3] if isinstance(one, Joined) else ()
 

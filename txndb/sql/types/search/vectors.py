@@ -212,7 +212,8 @@ def of_weights(value: str, letters: list[str]) -> str:
 
 def delete_lexemes(value: str, lexemes: list[str]) -> str:
     """Implement `ts_delete`."""
-    return make(entry for entry in load(value).items() if entry[0] not in lexemes)
+    deleted = set(paced(lexemes, PART_BYTES))
+    return make(entry for entry in paced(load(value).items()) if entry[0] not in deleted)
 
 
 def of_lexemes(lexemes: list[str]) -> str:

@@ -61,7 +61,7 @@ def join(separator: AnyStr, texts: list[AnyStr]) -> AnyStr:
     _bounded(length)
     length += sum(map(len, texts))
     if length > CACHED_LENGTH_MAX:
-        wide = [separator, *filterfalse(str.isascii, texts)] if isinstance(separator, str) else [separator]
+        wide = [separator, *filterfalse(type(separator).isascii, texts)]
         check_room(length * max(map(character_bytes, paced(wide))))
     return separator.join(texts)
 
