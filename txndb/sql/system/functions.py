@@ -402,7 +402,8 @@ _SIZES: Final = tuple((name, 1024**at) for at, name in enumerate(("bytes", "kB",
 def size_of_text(text: str) -> int:
     """Implement `pg_size_bytes`."""
     found = re.fullmatch(r"([+-]?(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)\s*+([a-z]*)", text.strip().lower())
-    unit = next((size for name, size in _SIZES if found and name.lower() == (found[2] or "bytes")), 0)
+    units = (*_SIZES, ("B", 1))
+    unit = next((size for name, size in units if found and name.lower() == (found[2] or "bytes")), 0)
     if found is None or not unit:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid size: "{text}"')
     size = decimals.multiply(decimals.parse_numeric(found[1]), Decimal(unit))
