@@ -106,3 +106,18 @@ def test_row_security_policy_of_a_partitioned_table_can_read_ctid_and_xmin():
         assert await rows(user, "UPDATE t SET k = 2 RETURNING k") == [(2,)]
 
     run_async(run())
+
+
+def test_ctids_of_integer_keys_are_in_order_have_small_offsets_and_find_their_rows():
+    keys = [(1,), (32_767,), (32_768,), (65_534,), (65_535,), (100_000,), (10**13,)]
+    ctids = [tid.usual_ctid(tid.KeySpace(100), key) for key in keys]
+    assert ctids == sorted(ctids) and all(ctid % 2**16 < 2**15 for ctid in ctids)
+    assert [tid.Ctids().key_of(0, 100, ctid) for ctid in ctids] == keys
+    assert tid.Ctids().key_of(0, 100, tid.parse("(1,34465)")) == (100_000,)  # Release 0.16 gave this out.
+
+
+def test_hashed_ctid_survives_a_client_that_reads_its_block_and_offset_as_signed():
+    for key in range(-50, 1):
+        ctid = tid.usual_ctid(tid.KeySpace(100), (key,))
+        block, offset = divmod(ctid, 2**16)
+        assert offset < 2**15 and tid.parse(f"({block - 2**32},{offset})") == ctid

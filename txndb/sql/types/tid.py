@@ -4,6 +4,9 @@ A tid is held as one integer: its block number times 65,536 plus its offset. Row
 a ctid is derived from the primary key. A key that is a single positive integer maps directly to a tid in the lower half
 of the tid space. Any other key is hashed into the upper half. The session remembers which key each hashed ctid stands
 for, to resolve collisions and to find the row again.
+
+Keys up to 32,767 are in block 0, and greater ones follow in order from `_FAR_BLOCK` on. The tids between those are the
+ones that releases before 0.17 gave out, with 65,535 keys in a block, and they still find their rows.
 """
 
 from __future__ import annotations
@@ -27,7 +30,11 @@ sends.
 _BINARY: Final = struct.Struct("!IH")
 _OFFSETS: Final = 65_535
 """The number of offsets in a block. As in PostgreSQL, no row has offset 0."""
-_HALF: Final = (2**31 - 1) * _OFFSETS
+_HALF_BLOCKS: Final = 2**31 - 1
+_USED_OFFSETS: Final = 32_767
+"""The offsets that ctids use. DuckDB reads an offset as signed, and sends a greater one back with the wrong block."""
+_FAR_BLOCK: Final = 2**30
+_NUMBER_MAX: Final = (_HALF_BLOCKS - _FAR_BLOCK) * _USED_OFFSETS
 
 
 class KeySpace(NamedTuple):
@@ -66,20 +73,26 @@ def decode(data: bytes) -> int:
 
 def _tid(number: int) -> int:
     """Convert a row number, counted from 1, to a tid. Offset 0 of each block is skipped."""
-    return number + (number - 1) // _OFFSETS
+    block, offset = divmod(number - 1, _USED_OFFSETS)
+    return (_FAR_BLOCK + block) << 16 | offset + 1 if block else number
 
 
 def _is_numbered(space: KeySpace, key: Key) -> bool:
-    return not space.always_hashed and len(key) == 1 and type(key[0]) is int and 0 < key[0] <= _HALF
+    return not space.always_hashed and len(key) == 1 and type(key[0]) is int and 0 < key[0] <= _NUMBER_MAX
 
 
 def _hash(table_id: int, key: Key) -> int:
     return int.from_bytes(blake2b(repr((table_id, key)).encode(), digest_size=8).digest(), "big")
 
 
+def _hashed_tid(seed: int, key: Key) -> int:
+    block, offset = divmod(_hash(seed, key), _USED_OFFSETS)
+    return (_HALF_BLOCKS + block % _HALF_BLOCKS) << 16 | offset + 1
+
+
 def usual_ctid(space: KeySpace, key: Key) -> int:
     """Return the ctid of the row with this key, assuming no hash collision. `Ctids.of_row` resolves collisions."""
-    return _tid(key[0] if _is_numbered(space, key) else _HALF + 1 + _hash(space.table_id, key) % _HALF)
+    return _tid(key[0]) if _is_numbered(space, key) else _hashed_tid(space.table_id, key)
 
 
 class Ctids:
@@ -102,7 +115,7 @@ class Ctids:
         row = space.table_id, key
         # The keys are also compared by repr, because a NaN does not equal itself.
         while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):
-            tid = _tid(_HALF + 1 + _hash(tid, key) % _HALF)
+            tid = _hashed_tid(tid, key)
         if len(self._rows) > HASHED_CTIDS_MAX:
             raise LimitError(
                 f"a transaction may read the ctid of at most {HASHED_CTIDS_MAX} rows without an integer key",
@@ -112,11 +125,13 @@ class Ctids:
 
     def key_of(self, txn_time_us: int | None, table_id: int, tid: int) -> Key | None:
         """Return the key that a ctid stands for, or None if it is not of this table."""
-        number = tid - (tid >> 16)
-        if not tid & _OFFSETS or number > 2 * _HALF:
+        block, offset = divmod(tid, _OFFSETS + 1)
+        if not offset or block >= 2 * _HALF_BLOCKS:
             return None
-        if number <= _HALF:
-            return (number,)
+        if block < _FAR_BLOCK:
+            return (block * _OFFSETS + offset,)
+        if block < _HALF_BLOCKS:
+            return ((block - _FAR_BLOCK) * _USED_OFFSETS + offset,) if offset <= _USED_OFFSETS else None
         if tid not in self._rows:
             message = f"ctid {show(tid)} was not read in this transaction"
             raise sql_error(
