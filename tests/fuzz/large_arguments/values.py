@@ -92,6 +92,7 @@ _OTHERS: dict[str, dict[str, Shape]] = {
 }
 _SMALL_TEXTS = {
     "text": "a",
+    "char": "a",
     "json": '{"a": 1}',
     "jsonb": '{"a": 1}',
     "jsonpath": "$.**",

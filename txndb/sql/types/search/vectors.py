@@ -198,8 +198,9 @@ def _weight(letter: Datum) -> int:
 
 def set_weight(value: str, letter: str, only: list[str] | None = None) -> str:
     weight = _weight(letter)
+    chosen = set(paced(only or (), PART_BYTES))
     return make(
-        (x, dict.fromkeys(p, weight) if only is None or x in only else p) for x, p in load(value).items()
+        (x, dict.fromkeys(p, weight) if only is None or x in chosen else p) for x, p in load(value).items()
     )
 
 

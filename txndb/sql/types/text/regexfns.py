@@ -163,7 +163,7 @@ def regexp_replace_from(
         if number == count:
             break
     out.append(value[at:])
-    return join("", out)
+    return "".join(out) if len(value) + length <= CACHED_LENGTH_MAX else join("", out)
 
 
 def regexp_like(value: str, pattern: str, flags: str = "") -> bool:

@@ -6,6 +6,7 @@ import base64
 import binascii
 import re
 from itertools import filterfalse
+from operator import methodcaller
 from typing import AnyStr, Final, NoReturn
 
 from txndb.errors import sql_error
@@ -57,11 +58,10 @@ def concatenate(a: Datum, b: Datum) -> Datum:
 
 def join(separator: AnyStr, texts: list[AnyStr]) -> AnyStr:
     """The texts with the separator between them."""
-    length = len(separator) * len(texts)
-    _bounded(length)
-    length += sum(map(len, texts))
+    length = len(separator) * len(texts) + sum(map(len, texts))
     if length > CACHED_LENGTH_MAX:
-        wide = [separator, *filterfalse(type(separator).isascii, texts)]
+        _bounded(len(separator) * len(texts))
+        wide: list[str | bytes] = [separator, *filterfalse(methodcaller("isascii"), paced(texts))]
         check_room(length * max(map(character_bytes, paced(wide))))
     return separator.join(texts)
 
@@ -307,6 +307,8 @@ def quote_ident(name: str) -> str:
 
 
 def quote_literal(value: str) -> str:
+    if "'" not in value and "\\" not in value:
+        return f"'{value}'"
     escaped = converted(lambda piece: piece.replace("'", "''").replace("\\", "\\\\"), value)
     return f"E'{escaped}'" if "\\" in value else f"'{escaped}'"
 
@@ -389,8 +391,9 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
         text = _formatted(kind, take(found["position"]))
         width = _format_number(given.lstrip("-"))
         length += max(width, len(text))
-        _bounded(length)
-        progress.add(max(width, len(text)) * character_bytes(text))
+        if length > CACHED_LENGTH_MAX:
+            _bounded(length)
+            progress.add(max(width, len(text)) * character_bytes(text))
         out.append(text.ljust(width) if found["flag"] or given[0] == "-" else text.rjust(width))
     return join("", [*out, template[at:]])
 
