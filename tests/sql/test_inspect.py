@@ -217,6 +217,8 @@ def test_index_of_a_replaced_function_is_found_and_only_its_first_problems_are_s
         "ALTER TABLE t ADD w numeric DEFAULT 1.50; CREATE INDEX ON t (w); ALTER TABLE t DROP v",
         "CREATE ROLE ann; CREATE TABLE n (who text CHECK (who = current_user)); GRANT ALL ON n TO ann; "
         "CREATE INDEX ON n (who) WHERE who = current_user; SET ROLE ann; INSERT INTO n VALUES ('ann'); RESET ROLE",
+        "CREATE DOMAIN d int NOT NULL; CREATE TABLE n (w d); "
+        "CREATE MATERIALIZED VIEW m AS SELECT w FROM t LEFT JOIN n ON false",
         "CREATE MATERIALIZED VIEW m AS TABLE t WITH NO DATA; CREATE TEMP TABLE own AS TABLE t; CREATE INDEX ON own (v)",
         "BEGIN; ALTER TABLE t ADD CONSTRAINT i UNIQUE (v) INITIALLY DEFERRED; UPDATE t SET v = 1; "
         "SELECT bt_index_check('i')",
@@ -266,6 +268,25 @@ def test_only_maintainers_may_inspect_and_only_readers_see_keys():
         assert "permission denied to inspect" in list(store.session.notices)[-1].message
         await store.run("RESET ROLE; GRANT pg_maintain TO ann; SET ROLE ann")
         assert await store.problems() == [("i", "row has no index entry", None)]
+
+    run_async(scenario())
+
+
+@pytest.mark.parametrize(
+    "column", ["int CHECK (current_setting('search_path') = 'public')", "by_path", "int CHECK (outer_call())"]
+)
+def test_remedy_keeps_a_row_that_fails_only_with_other_settings(column):
+    async def scenario():
+        store = await Store.create(
+            f"""SET search_path = public;
+            CREATE DOMAIN by_path int CHECK (current_setting('search_path') = 'public');
+            CREATE FUNCTION inner_call() RETURNS bool IMMUTABLE RETURN true;
+            CREATE FUNCTION outer_call() RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT inner_call()';
+            CREATE TABLE t (k {column}); INSERT INTO t VALUES (1)"""
+        )
+        await store.run("SET search_path = ''")
+        ((*_, remedy),) = await rows(store.session, "INSPECT DATABASE")
+        assert remedy.startswith("Review the")
 
     run_async(scenario())
 

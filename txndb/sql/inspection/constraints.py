@@ -11,17 +11,20 @@ from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, column_type
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of, visible_columns
 from txndb.sql.catalog.key_versions import has_outdated_keys
-from txndb.sql.ddl.definitions import syntax_of, value_binder
+from txndb.sql.ddl.definitions import is_mutable, syntax_of, value_binder
 from txndb.sql.ddl.index_columns import row_codegen
 from txndb.sql.executor.codegen import Batch, Row, Rows, batch_assign
 from txndb.sql.executor.constraints.foreign_keys import Reference, uncovered_rows
 from txndb.sql.inspection.target import Check, Subject, Target
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Col, Expr
+from txndb.sql.plan.expr import Col, Expr, walk
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.text.strings import quote_ident
 
 _CORRECT_ROW: Final = "Change or delete the row."
+_REVIEW_CONSTRAINT: Final = (
+    "Review the constraint. It is not immutable, so the row may have satisfied it when it was written."
+)
 
 
 class _RowCheck:
@@ -112,9 +115,11 @@ def _row_checks(target: Target) -> Iterator[_RowCheck]:
             not column.is_computed_on_read
             and (in_domain := binder.in_domain(stored, column.domain_id)) is not stored
         ):
-            yield _RowCheck(
-                target, subject, "value is outside its domain", _changed_by(target, column, in_domain)
-            )
+            offending = _changed_by(target, column, in_domain)
+            if table.query:  # An outer join gives NULL even for a domain that forbids it.
+                offending = _except_nulls(column, offending)
+            subject = subject._replace(remedy=_remedy_for(in_domain))
+            yield _RowCheck(target, subject, "value is outside its domain", offending)
         if column.generated is not None and not column.is_computed_on_read:
             computed = assign(st, binder.bind(syntax_of(st.catalog, column.generated, table)), column)
             subject = subject._replace(
@@ -126,12 +131,22 @@ def _row_checks(target: Target) -> Iterator[_RowCheck]:
     for check in table.checks:
         if check.valid:
             condition = binder.bind_condition(syntax_of(st.catalog, check.expression, table), "CHECK")
-            subject = Subject(check.name, check.expression.own_columns, _CORRECT_ROW)
+            subject = Subject(check.name, check.expression.own_columns, _remedy_for(condition))
             yield _RowCheck(target, subject, "row violates check constraint", _false_for(target, condition))
     if table.bound is not None:
         subject = Subject(table.name, (), "Delete the row, and insert it through the partitioned table.")
         outside = _false_for(target, partition_condition(binder, table))
         yield _RowCheck(target, subject, "row violates partition constraint", outside)
+
+
+def _remedy_for(constraint: Expr) -> str:
+    return _REVIEW_CONSTRAINT if any(map(is_mutable, walk(constraint))) else _CORRECT_ROW
+
+
+def _except_nulls(column: ColumnDesc, offending: Batch) -> Batch:
+    return lambda rows, *context: offending(
+        [row for row in rows if row[column.position] is not None], *context
+    )
 
 
 def _false_for(target: Target, condition: Expr) -> Batch:

@@ -26,6 +26,11 @@ DECODING_ERRORS: Final = (msgspec.DecodeError, ArithmeticError, LookupError, Typ
 RESTORE_TABLE: Final = "Restore the table from a backup, or copy its readable rows into a new table."
 _NOT_OF_THE_ROW: Final = ("53", "57", "58")
 """The classes of SQLSTATE that concern the node or the session."""
+_OF_THE_DEFINITION: Final = ("25", "3F", "42")
+"""The classes of SQLSTATE for a function that writes, or that cannot find or use an object."""
+_REVIEW_FUNCTION: Final = (
+    "Review the expression's functions, and inspect with the settings of the table's writers."
+)
 
 
 class Subject(NamedTuple):
@@ -94,9 +99,12 @@ class Target:
             if isinstance(error, SessionTimeoutError) or error.code.startswith(_NOT_OF_THE_ROW):
                 raise
             message = error.message[:SHOWN_CHARS_MAX] if self._shows_values else f"SQLSTATE {error.code}"
+            is_of_definition = error.code.startswith(_OF_THE_DEFINITION)
         if len(rows) != 1:
             return [result for row in rows for result in await self.evaluate(function, [row], subject)]
         if subject is not None:
+            if is_of_definition:
+                subject = subject._replace(remedy=_REVIEW_FUNCTION)
             self.report(subject, f"row causes an error: {message}", rows[0])
         return []
 
