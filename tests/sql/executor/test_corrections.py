@@ -81,3 +81,50 @@ def test_older_immutable_function_keeps_its_result_until_its_body_changes() -> N
             assert await rows(session, "SELECT f('a12')") == [(result,)]
 
     run_async(run())
+
+
+@pytest.mark.parametrize(
+    ("body", "older", "corrected"),
+    [
+        ("RETURN (SELECT m[1] FROM regexp_matches(t, '.*?[0-9]+') m)", "a12", "a1"),
+        ("LANGUAGE sql AS $$ SELECT (regexp_matches(t, '.*?[0-9]+'))[1] $$", "a12", "a1"),
+        ("RETURN (SELECT max(part) FROM regexp_split_to_table(t, 'a+?[0-9]+') part)", "", "2"),
+        ("LANGUAGE sql AS 'SELECT {name}_volatile(t)'", "a12", "a1"),
+        (
+            """LANGUAGE plpgsql AS $$ BEGIN
+                EXECUTE 'SELECT substring($1, $2)' INTO t USING t, text '.*?[0-9]+'; RETURN t; END $$""",
+            "a12",
+            "a1",
+        ),
+        ("LANGUAGE sql AS 'SELECT x::text FROM unnest(ARRAY[t]) WITH ORDINALITY x (a, n)'", "a12", "(a12,1)"),
+        ("RETURN (SELECT x::text FROM unnest(ARRAY[t]) WITH ORDINALITY x (a, n))", "(a12,1)", "(a12,1)"),
+    ],
+)
+def test_older_function_keeps_the_results_of_all_that_it_runs(body: str, older: str, corrected: str) -> None:
+    create = f"""CREATE FUNCTION {{name}}_volatile(t text) RETURNS text LANGUAGE sql
+            AS $$ SELECT substring(t, '.*?[0-9]+') $$;
+        CREATE FUNCTION {{name}}(t text) RETURNS text IMMUTABLE {body}"""
+
+    async def run() -> None:
+        database = Database(version=Since.CORRECTED_EXPRESSIONS - 1)
+        session = await database.session()
+        await outcome(session, create.format(name="older"))
+        await database.upgrade(Since.CORRECTED_EXPRESSIONS)
+        await outcome(session, create.format(name="newer"))
+        query = "SELECT older('a12'), newer('a12'), older_volatile('a12')"
+        assert await rows(session, query) == [(older, corrected, "a1")]
+
+    run_async(run())
+
+
+def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        result = await outcome(
+            session,
+            """CREATE DOMAIN numbers AS int[]; CREATE TABLE t (a numbers); INSERT INTO t VALUES ('{1}');
+            SELECT ARRAY[a, 'x']::text[], ARRAY['1 2'::int2vector]::text[] FROM t""",
+        )
+        assert result.rows == [['{"{1}",x}', '{"1 2"}']]
+
+    run_async(run())

@@ -12,6 +12,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scalar.calls import gives_whole_result
+from txndb.sql.binder.scalar.compat import as_written_before
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.fields import with_field
 from txndb.sql.binder.scalar.variables import TRANSITION, Variables, not_assigned
@@ -208,7 +209,11 @@ class Activation:
         types = tuple(type_of_record(v) if t == RECORD and v is not None else t for v, t in given)
         answer = StatementOutcome(0, [], None)
         for node in self.call_stack.context.services.parsed(text):
-            source = Source(text[node.pos - 1 : node.end], node, param_types=types, kinds=("dynamic", *types))
+            kind = "dynamic"
+            if self.program.body.given.is_uncorrected and isinstance(node, PLANNED):
+                kind = "uncorrected dynamic"
+                node = as_written_before(node)
+            source = Source(text[node.pos - 1 : node.end], node, param_types=types, kinds=(kind, *types))
             if (
                 slots
                 or not isinstance(node, PLANNED)

@@ -224,7 +224,15 @@ class Routines:
             )
         result = ArgumentDesc("", VOID.oid)
         function = FunctionDesc(
-            0, 0, 0, "inline_code_block", (), result, language="plpgsql", body=node.body.text
+            0,
+            0,
+            0,
+            "inline_code_block",
+            (),
+            result,
+            language="plpgsql",
+            body=node.body.text,
+            is_corrected=True,
         )
         with located_in(node.body):
             body = self.call_stack.cached(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))

@@ -496,7 +496,10 @@ def _function(binder: BindsQueries, item: ast.FunctionRef, scope: Scope, lateral
     if resolver := binder.st.resolving(item):
         resolver.function_range(item.pos, scope.columns, results)
     has_rows = item.definitions or is_json_table(item) or results[0].kind == ValueKind.RECORD
-    if len(names) == 1 and not has_rows and not any(c.name == alias for c in scope.columns):
+    is_scalar = len(names) == 1 and not has_rows
+    if item.pos and isinstance(item.call, ast.FunctionCall) and item.call.is_uncorrected:
+        is_scalar = len(names) - item.ordinality == 1  # An index may hold this older routine's results.
+    if is_scalar and not any(c.name == alias for c in scope.columns):
         # The whole-row value of a scalar function is the scalar itself.
         scope.columns.append(
             ScopeColumn(alias, "", plan.columns[0], starred=False, origin=scope.columns[0].origin)

@@ -2,7 +2,8 @@
 
 Index entries, generated columns and the places of rows in partitions were computed with the older results, so such a
 definition must go on computing them. A newer definition marks each corrected expression (`BindContext.corrects`).
-The body of an immutable routine counts as a definition, and is marked as a whole (`FunctionDesc.is_corrected`).
+The body of an immutable routine, or of one that a definition calls, counts as a definition. It is marked as a whole
+(`FunctionDesc.is_corrected`), together with the statements that it runs with EXECUTE.
 
 An older call gets another name, so that the planner does not take it for the same call in a query. That is done only if
 its arguments allow the two results to differ. Other indexes therefore stay in use.
@@ -42,6 +43,14 @@ def as_written_now(syntax: ast.Expr) -> ast.Expr:
     return transform_tree(
         syntax,
         lambda node: replace(node, is_uncorrected=False) if isinstance(node, ast.Correctable) else node,
+    )
+
+
+def as_written_before(syntax: ast.Statement) -> ast.Statement:
+    """Return a statement with the meaning that its text has in an older routine."""
+    return transform_tree(
+        syntax,
+        lambda node: replace(node, is_uncorrected=True) if isinstance(node, ast.Correctable) else node,
     )
 
 

@@ -36,7 +36,7 @@ from txndb.sql.binder.scalar.coerce import (
 )
 from txndb.sql.binder.scalar.collations import bind_collate, collated, sorted_value, with_derived_collation
 from txndb.sql.binder.scalar.compat import as_defined
-from txndb.sql.binder.scalar.domains import constrained, find_domain, meets
+from txndb.sql.binder.scalar.domains import constrained, domain_of, find_domain, meets
 from txndb.sql.binder.scalar.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.binder.scalar.functions import by_position
 from txndb.sql.binder.scalar.hypothetical import HYPOTHETICAL, as_counts
@@ -91,7 +91,9 @@ from txndb.sql.types.core import (
     CIDR,
     CITEXT,
     INET,
+    INT2VECTOR,
     INT4,
+    OIDVECTOR,
     ROW_TYPES,
     TEXT,
     UNKNOWN,
@@ -706,6 +708,11 @@ class ExprBinder:
         domain = find_domain(self.st, node.type)
         return self.in_domain(self._cast_value(node), domain.id if domain is not None else 0)
 
+    def _is_subarray(self, item: ast.Expr, value: Expr) -> bool:
+        """Whether an item of ARRAY[…] adds a dimension. A domain over an array, or a catalog's vector, does not."""
+        is_array = value.type.category == "A" and value.type.oid not in (INT2VECTOR.oid, OIDVECTOR.oid)
+        return is_array and not domain_of(self.st, item, value)
+
     def _cast_value(self, node: ast.Cast) -> Expr:
         target = resolve_type_name(self.st, node.type)
         element = element_of(target)
@@ -714,7 +721,7 @@ class ExprBinder:
             if not any(isinstance(item, ast.ArrayExpr) for item in items):
                 # Cast each item directly to the element type: ARRAY['1.5', 1]::numeric[] must not resolve to integer.
                 values = [self.bind(item) for item in items]
-                if any(value.type.category == "A" for value in values) and self.st.corrects(node):
+                if any(map(self._is_subarray, items, values)) and self.st.corrects(node):
                     element = target
                 cast_items = (
                     coerce(self.st, one, element, Coercion.EXPLICIT, position=node.pos) for one in values

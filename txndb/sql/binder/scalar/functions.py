@@ -26,6 +26,7 @@ from txndb.sql.binder.scalar.collations import (
     under_collation,
     with_derived_collation,
 )
+from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.revisions import revised, with_bound_semantics, with_national_type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
@@ -622,6 +623,14 @@ def bind_set(
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)
     note_member(st, call)
+    if name.startswith("regexp_"):
+        function = resolve_set(name, tuple(arg.type for arg in args))
+        rows = _call(st, args, function)
+        matches = msgspec.structs.replace(
+            rows, type=RECORD, fn=lambda *values: list(rows.fn(*values)), volatility="s"
+        )
+        if (older := as_defined(st, call, matches)) is not matches:
+            return CATALOG_ROWS, (older,), columns
     if any(function.revision for function in SET_FUNCTIONS[name]):
         function = resolve_set(name, tuple(arg.type for arg in args))
         rows = _call(st, args, function)
