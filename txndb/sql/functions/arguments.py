@@ -16,15 +16,17 @@ from txndb.sql.large_values import COPIED_BYTES_PER_STEP, LONG_INPUT_LENGTH, che
 
 WORKING_COPIES: Final = 2
 SHORT_LENGTH_MAX: Final = 256 * 1024
-_NAMES_BY_POSITION: Final = (
-    """date_part date_trunc extract timezone to_date to_number to_timestamp gen_salt parse_ident to_tsquery
+_NAMES_BY_POSITION: Final = {
+    0: """date_part date_trunc extract timezone to_date to_number to_timestamp gen_salt parse_ident to_tsquery
     websearch_to_tsquery set_config current_setting to_regtypemod oidvectortypes pg_options_to_table pg_size_bytes
     pg_clear_relation_stats pg_clear_attribute_stats""",
-    """to_char to_date to_number to_timestamp encode decode digest normalize is_normalized to_tsquery
+    1: """to_char to_date to_number to_timestamp encode decode digest normalize is_normalized to_tsquery
     websearch_to_tsquery pg_input_is_valid pg_input_error_info""",
-    "date_trunc hmac makeaclitem",
-)
-_SHORT: Final = frozenset((name, at) for at, names in enumerate(_NAMES_BY_POSITION) for name in names.split())
+    2: "date_add date_subtract date_trunc hmac makeaclitem",
+    3: "generate_series",
+    6: "make_timestamptz",
+}
+_SHORT: Final = frozenset((name, at) for at, names in _NAMES_BY_POSITION.items() for name in names.split())
 """The arguments that must be short, by the function's name and their position."""
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import joined
+from txndb.sql.large_values import check_room, joined, pause
 
 BITS_MAX: Final = 83_886_080
 _LENGTH: Final = struct.Struct("!i")
@@ -98,6 +98,8 @@ def _combined(combine: Callable[[int, int], int], word: str) -> Callable[[str, s
             raise sql_error(
                 SqlState.STRING_DATA_LENGTH_MISMATCH, f"cannot {word} bit strings of different sizes"
             )
+        check_room(3 * len(a))
+        pause(len(a) // 256)
         return f"{combine(int(a, 2), int(b, 2)):0{len(a)}b}" if a else a
 
     return apply

@@ -20,7 +20,7 @@ from txndb.sql.types.zones import find_zone, named_zones
 
 T = TypeVar("T")
 RESPELLED_CHARACTERS_MAX: Final = 512
-_HEXADECIMAL_FLOAT: Final = re.compile(r"[+-]?0x(?:[0-9a-f]+\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
+_HEXADECIMAL_FLOAT: Final = re.compile(r"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
 _KEYWORD_CHARACTERS_MAX: Final = 10
 """PostgreSQL compares only so many characters of a unit's name."""
 
@@ -94,13 +94,15 @@ def usual_interval(text: str) -> str:
     """Rewrite `P1e2D`, `(1 day; 2 hours)`, `1:`, `0:00:60`, `24:00 hours` and the like."""
     if text.startswith("P"):
         plain = re.sub(
-            r"[0-9]+\.?[0-9]*[eE][+-]?[0-9]{1,2}(?![0-9])", lambda match: f"{Decimal(match[0]):f}", text
+            r"(?<![0-9])[0-9]++\.?[0-9]*+[eE][+-]?[0-9]{1,2}(?![0-9])",
+            lambda match: f"{Decimal(match[0]):f}",
+            text,
         )
         return "PT0S" if text == "PT" else plain
     text = re.sub(r"[!-*;-?\[-^`{-~]", " ", text)
     text = re.sub(r"[A-Za-z]+", lambda match: match[0][:_KEYWORD_CHARACTERS_MAX], text)
     text = re.sub(r"(?<=[0-9])-(?=\s|\Z)", "-0", text)
-    text = re.sub(r"([0-9]+):([0-9]*)(?::([0-9]*))?", _usual_time_of_interval, text)
+    text = re.sub(r"(?<![0-9])([0-9]++):([0-9]*)(?::([0-9]*))?", _usual_time_of_interval, text)
     return re.sub(r"(?i)(:[0-9.]+)\s*(?:h|(?:hour|hr|minute|min|second|sec)s?)\b", r"\1", text)
 
 
@@ -124,9 +126,11 @@ def usual_moment(text: str) -> str:
     """Rewrite `julian 2451545`, `- infinity`, `T 1000`, `MET DST`, `antarctica/mcmurdo`, `A3` and `GMT+1:5`."""
     text = re.sub(r"(?i)\b(j)(?:d|ulian)?\s*(?=[0-9])", r"\1", text)
     text = re.sub(r"(?i)(\bt|[+-])\s+(?=[0-9]|infinity)", r"\1", text)
-    text = re.sub(r"(?i)([a-z]+|[+-][0-9:]+)\s+dst\b", _summer_offset, text)
+    text = re.sub(r"(?i)((?<![a-z])[a-z]++|[+-][0-9:]++)\s+dst\b", _summer_offset, text)
     text = re.sub(
-        r"[A-Za-z]+[/-][A-Za-z][\w/+-]*", lambda match: _zone_names().get(match[0].lower(), match[0]), text
+        r"(?<![A-Za-z])[A-Za-z]++[/-][A-Za-z][\w/+-]*",
+        lambda match: _zone_names().get(match[0].lower(), match[0]),
+        text,
     )
     return re.sub(
         r"(?i)(?<=\s)(?![dhjmsty][0-9])[a-z]+([+-]?[0-9]{1,2})(?::([0-9]{1,2}))?\s*\Z",

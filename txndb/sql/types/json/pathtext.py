@@ -20,7 +20,7 @@ from txndb.sql.types.numeric import decimals, notation
 
 Node = tuple[Any, ...]
 
-PATH_CHARACTERS_MAX: Final = 1024 * 1024
+PATH_CHARACTERS_MAX: Final = 8 * 1024 * 1024
 _DIGITS: Final = notation.DIGITS
 _TOKEN: Final = re.compile(
     rf"""\s*(?:
@@ -398,6 +398,7 @@ def _bracketed(text: str, level: int, outer: int) -> str:
 
 
 def _text(node: Node, outer: int) -> str:
+    pause()
     match node:
         case ("parens", inner):
             return _text(inner, outer)
@@ -433,6 +434,7 @@ def _text(node: Node, outer: int) -> str:
 
 
 def _step_text(step: Node) -> str:
+    pause()
     match step:
         case ("member", name):
             return "." + encode_basestring(name)
