@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
-from operator import itemgetter
+from operator import itemgetter, length_hint
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -387,7 +387,8 @@ class Codegen:
             return source
         name = source if source.isidentifier() else self.temp()
         value = name if name == source else f"({name} := {source})"
-        length = f"len({value})" if call.strict else f"len({value} or ())"
+        # The value may have no length: it may be NULL, or the set or the error that a subquery has left in its column.
+        length = f"{self.bind(length_hint, 'f')}({value})"
         admit = self.bind(partial(admit_argument, call.name, position), "f")
         return f"({name} if {length} < {LONG_INPUT_LENGTH} else {admit}({name}))"
 
