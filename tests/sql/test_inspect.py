@@ -291,6 +291,21 @@ def test_remedy_keeps_a_row_that_fails_only_with_other_settings(column):
     run_async(scenario())
 
 
+def test_checks_with_effects_change_nothing():
+    async def scenario():
+        store = await Store.create(f"{PLAIN}; CREATE SEQUENCE s; ALTER TABLE t ADD CHECK (nextval('s') > 0)")
+        await store.run(
+            "BEGIN; CREATE TABLE log (k int); CREATE TABLE audited (k int); "
+            "CREATE FUNCTION logged() RETURNS bool LANGUAGE sql AS 'INSERT INTO log VALUES (1) RETURNING true'; "
+            "ALTER TABLE audited ADD CHECK (logged()); INSERT INTO audited VALUES (1)"
+        )
+        ((_, problem, _),) = await store.problems()
+        assert "read-only" in problem
+        assert await rows(store.session, "SELECT nextval('s'), count(*) FROM log") == [(4, 1)]
+
+    run_async(scenario())
+
+
 def test_functions_of_a_table_run_as_its_owner():
     async def scenario():
         store = await Store.create(

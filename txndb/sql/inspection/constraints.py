@@ -17,7 +17,8 @@ from txndb.sql.executor.codegen import Batch, Row, Rows, batch_assign
 from txndb.sql.executor.constraints.foreign_keys import Reference, uncovered_rows
 from txndb.sql.inspection.target import Check, Subject, Target
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Col, Expr, walk
+from txndb.sql.plan.expr import Call, Col, Expr, walk
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.text.strings import quote_ident
 
@@ -131,12 +132,18 @@ def _row_checks(target: Target) -> Iterator[_RowCheck]:
     for check in table.checks:
         if check.valid:
             condition = binder.bind_condition(syntax_of(st.catalog, check.expression, table), "CHECK")
+            if any(map(_is_volatile_built_in, walk(condition))):
+                continue  # Its result says nothing about the row, and `nextval` would have an effect.
             subject = Subject(check.name, check.expression.own_columns, _remedy_for(condition))
             yield _RowCheck(target, subject, "row violates check constraint", _false_for(target, condition))
     if table.bound is not None:
         subject = Subject(table.name, (), "Delete the row, and insert it through the partitioned table.")
         outside = _false_for(target, partition_condition(binder, table))
         yield _RowCheck(target, subject, "row violates partition constraint", outside)
+
+
+def _is_volatile_built_in(part: Expr) -> bool:
+    return isinstance(part, Call) and part.volatility == "v" and not isinstance(part.fn, RoutineCall)
 
 
 def _remedy_for(constraint: Expr) -> str:

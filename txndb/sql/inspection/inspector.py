@@ -37,7 +37,12 @@ async def inspecting(context: SessionContext, caller: Block | None) -> AsyncIter
     outer_catalog = context.functions.catalog
     try:
         if caller is not None and caller.txn is not None and caller.own_ddl:
-            yield Inspector(context, caller, await caller.tracking_catalog())
+            were_writes_refused = caller.writes_refused
+            caller.writes_refused = True
+            try:
+                yield Inspector(context, caller, await caller.tracking_catalog())
+            finally:
+                caller.writes_refused = were_writes_refused
             await (
                 caller.txn.check()
             )  # After a lost lock, its writes need not agree with the newest rows (rule K4).
