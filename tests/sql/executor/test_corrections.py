@@ -128,3 +128,12 @@ def test_cast_of_an_array_keeps_domains_and_vectors_as_its_elements() -> None:
         assert result.rows == [['{"{1}",x}', '{"1 2"}']]
 
     run_async(run())
+
+
+def test_signed_tid_stays_invalid_where_an_older_index_may_hold_the_result():
+    async def scenario():
+        session = await Database().session()
+        await rows(session, "CREATE VIEW v AS SELECT json_value('\"(-1,1)\"', '$' RETURNING tid) IS NULL")
+        return await rows(session, "SELECT *, '(-1,1)'::tid::text FROM v")
+
+    assert run_async(scenario()) == [(True, "(4294967295,1)")]

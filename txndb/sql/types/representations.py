@@ -527,7 +527,14 @@ INT4: Final = _integer("integer", _INT4)
 INT8: Final = _integer("bigint", _INT8)
 OID: Final = _integer("oid", _UINT4)
 PG_LSN: Final = Representation(ValueKind.BYTES, lsn.LSN_BYTES, _plain(lsn.parse), lsn.show, bytes, lsn.decode)
-TID: Final = Representation(ValueKind.INT, 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
+TID: Final = Representation(
+    ValueKind.INT,
+    6,
+    with_rare_spellings(_plain(tid.parse), spellings.usual_tid),
+    tid.show,
+    tid.encode,
+    tid.decode,
+)
 XID: Final = _integer("xid", _UINT4)
 FLOAT4: Final = Representation(
     ValueKind.FLOAT, 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")

@@ -57,6 +57,14 @@ def usual_float(text: str) -> str:
     return "nan" if re.fullmatch(r"[+-]?nan\(\w*\)", word, re.ASCII) else text
 
 
+def usual_tid(text: str) -> str:
+    """Rewrite `(-1,2)`, which comes from clients that hold the block number in a signed integer."""
+    signed = re.search(r"\(\s*+(-[0-9]{1,10}),", text, re.ASCII)
+    if signed is None or int(signed[1]) < -(2**31):
+        return text
+    return f"{text[: signed.start(1)]}{int(signed[1]) % 2**32}{text[signed.end(1) :]}"
+
+
 def usual_oid(text: str) -> str:
     """Rewrite `0x10`."""
     return str(int(text, 16)) if re.fullmatch(r"\s*[+-]?0[xX][0-9a-fA-F]+\s*", text, re.ASCII) else text

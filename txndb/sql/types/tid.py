@@ -23,7 +23,7 @@ from txndb.resources.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
 
 Key = tuple[Datum, ...]
 
-_TEXT: Final = re.compile(r"[^(),]*\(\s*([-+]?[0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
+_TEXT: Final = re.compile(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
 """Matches a tid literal such as (1,2). As in PostgreSQL, surrounding text is ignored, such as the quotes that DuckDB
 sends.
 """
@@ -51,10 +51,9 @@ class KeySpace(NamedTuple):
 
 def parse(text: str) -> int:
     match = _TEXT.fullmatch(text)
-    if match is None or not -(2**31) <= int(match[1]) < 2**32 or int(match[2]) > _OFFSETS:
+    if match is None or int(match[1]) >= 2**32 or int(match[2]) > _OFFSETS:
         raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type tid: "{text}"')
-    block = int(match[1]) % 2**32  # Some clients hold it in a signed integer.
-    return block << 16 | int(match[2])
+    return int(match[1]) << 16 | int(match[2])
 
 
 def show(tid: int) -> str:

@@ -29,6 +29,7 @@ from txndb.sql.types.core import (
     INET,
     INTERVAL,
     OID,
+    TID,
     TSVECTOR,
     XID,
     SqlType,
@@ -93,7 +94,17 @@ def with_json_semantics(st: BindContext, call: Call, target: SqlType) -> Call:
 
 def _reads_semantics(target: SqlType) -> bool:
     """Whether the input function of a type that needs no session depends on `Semantics`."""
-    return bool(target.element) or target.base in (CIDR, FLOAT4, FLOAT8, INET, INTERVAL, OID, TSVECTOR, XID)
+    return bool(target.element) or target.base in (
+        CIDR,
+        FLOAT4,
+        FLOAT8,
+        INET,
+        INTERVAL,
+        OID,
+        TID,
+        TSVECTOR,
+        XID,
+    )
 
 
 def revised_input_cast(st: BindContext, text: Expr, target: SqlType, cast: Cast) -> Cast:
