@@ -119,12 +119,12 @@ def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
     host = world.hosts[0]
     attempts = []
 
-    def rows() -> list[tuple[bytes, bytes]]:
+    def rows(*arguments) -> list[tuple[bytes, bytes]]:
         attempts.append(world.loop.now_us)
         if len(attempts) == 1:
             host.clock.lose_bound(10_000_000)
             world.loop.call_later(1.0, host.clock.lose_bound, 0)
-        return bootstrap_rows()
+        return bootstrap_rows(*arguments)
 
     monkeypatch.setattr("txndb.cluster.sqlnode.bootstrap_rows", rows)
     host.start()

@@ -122,13 +122,13 @@ def attributes_of(object_id: int) -> str:
 
 
 def role_attributes(found: Descriptor | None) -> object:
-    """Return the fields of a role or database that affect privilege checks. Passwords and settings are excluded, so
-    changing them conflicts with no running transaction.
+    """Return the fields of a role or database that affect privilege checks or results. Passwords and settings are
+    excluded, so changing them conflicts with no running transaction.
     """
     if isinstance(found, RoleDesc):
         return found.name, found.superuser, found.inherit, found.bypassrls, found.memberships
     if isinstance(found, DatabaseDesc):
-        return found.owner_id, found.public_owner_id, found.public_acl, found.public_dropped
+        return found.owner_id, found.public_owner_id, found.public_acl, found.public_dropped, found.versions
     return None
 
 

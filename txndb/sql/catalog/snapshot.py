@@ -296,12 +296,8 @@ class Catalog:
         return database.collation if isinstance(database, DatabaseDesc) else None
 
     def database_versions(self, database_id: int) -> DatabaseVersions:
-        """Return the versions as which a database computes stored values.
-
-        A change discards cached plans. It conflicts with no transaction, because the database then has no tables.
-        """
-        self.note_inputs((database_id,))
-        database = self.descriptors.get(database_id)
+        """Return the versions as which a database computes stored values."""
+        database = self.role_or_database(database_id)
         return database.versions if isinstance(database, DatabaseDesc) else DatabaseVersions()
 
     def collations(self, database_id: int) -> list[CollationDesc]:
@@ -404,8 +400,8 @@ class Catalog:
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
     def role_or_database(self, object_id: int) -> Descriptor | None:
-        """Return a role or database by id, for a caller that reads only the fields that affect privileges
-        (`role_attributes`).
+        """Return a role or database by id, for a caller that reads only the fields that affect privileges or
+        results (`role_attributes`).
 
         Unlike `by_id`, this causes no conflict with DDL that changes other fields, such as a password.
         """
