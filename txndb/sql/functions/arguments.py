@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from sys import getsizeof
 from typing import Final
 
+from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import COPIED_BYTES_PER_STEP, LONG_INPUT_LENGTH, check_length, check_room, pause
 
@@ -36,7 +37,8 @@ def admit_argument(call_name: str, position: int, value: Datum) -> Datum:
     if (name, position) in _SHORT or name.endswith(("_privilege", "_has_role")):
         check_length(value, SHORT_LENGTH_MAX, f"argument {position + 1} of {name}")
     size = getsizeof(value)
-    check_room(WORKING_COPIES * size)
+    if size >= SMALL_BYTES:
+        check_room(WORKING_COPIES * size)
     pause(size // COPIED_BYTES_PER_STEP)
     return value
 
