@@ -441,6 +441,7 @@ def modes():
         - The session zone's abbreviations have no precedence in JSON paths and `generate_series`, or in a stored
           definition's AT TIME ZONE.
         - Removed names, such as the setting `lc_collate` and the privilege RULE, still work.
+        - A partitioned table may still be UNLOGGED, and an index with NULLS NOT DISTINCT may become a primary key.
         - A NULL key in `json_build_object` or `json_object_agg` raises 22023 instead of 22004.
         - Printed view definitions qualify every column.""",
     )

@@ -63,10 +63,6 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
     """Run SET LOGGED or SET UNLOGGED. A logged table must not reference an unlogged one."""
     if table.query:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{table.name}" is not a table')
-    if table.strategy and c.info.postgres.refuses_unlogged_partitioned_tables:
-        raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE, f'cannot change whether partitioned table "{table.name}" is logged'
-        )
     unlogged = action.persistence == "UNLOGGED"
     referenced = [table_of(c.catalog, key.table_id) for key in table.foreign_keys]
     if c.catalog.is_temporary(table):

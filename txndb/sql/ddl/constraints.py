@@ -135,14 +135,6 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE, f'index "{found.name}" {what}', detail=detail, position=node.pos
         )
-    if (
-        isinstance(node, ast.PrimaryKey)
-        and not found.nulls_distinct
-        and c.info.postgres.primary_keys_need_distinct_nulls
-    ):
-        raise sql_error(
-            SqlState.INVALID_TABLE_DEFINITION, "primary keys cannot use NULLS NOT DISTINCT indexes"
-        )
     if any(found.descending):
         message = f'index "{found.name}" column number 1 does not have default sorting behavior'
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, detail=detail, position=node.pos)

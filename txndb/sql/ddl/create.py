@@ -200,12 +200,6 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
             raise sql_error(
                 SqlState.DUPLICATE_OBJECT, f'constraint "{check.name}" for relation "{name}" already exists'
             )
-    if (
-        node.persistence == "UNLOGGED"
-        and node.partition_by
-        and c.info.postgres.refuses_unlogged_partitioned_tables
-    ):
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "partitioned tables cannot be unlogged")
     made = with_persistence(c, _finish(table), node.persistence)
     c.apply([made, *(with_persistence(c, one, node.persistence) for one in table.sequences)])
     made = with_drafts_defined(c, made)

@@ -80,10 +80,6 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """
     children_match_generation: bool = False
     """A column of a partition or inheritance child may be generated only if its parent's is."""
-    refuses_unlogged_partitioned_tables: bool = False
-    """A partitioned table cannot be UNLOGGED."""
-    primary_keys_need_distinct_nulls: bool = False
-    """An index with NULLS NOT DISTINCT cannot become a primary key."""
     partitions_share_identity: bool = False
     """A new partition shares its parent's identity columns, and cannot have its own."""
     has_built_in_templates: bool = False
