@@ -176,6 +176,7 @@ def test_immutable_function_of_an_older_database_reads_input_as_before():
         session = await session_of(Database(), 18)
         for expression, stored in (
             ("'0x10'::float8", None),
+            ("pg_size_bytes('1 B')", None),
             ("'0x10'::text::real", None),
             ("'infinity'::text::interval", None),
             ("'1 day ago 1 hour'::interval", "-1 days -01:00:00"),

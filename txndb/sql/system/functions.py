@@ -399,10 +399,10 @@ def _version(context: CatalogContext) -> str:
 _SIZES: Final = tuple((name, 1024**at) for at, name in enumerate(("bytes", "kB", "MB", "GB", "TB", "PB")))
 
 
-def size_of_text(text: str) -> int:
+def size_of_text(text: str, context: EvalContext | None = None) -> int:
     """Implement `pg_size_bytes`."""
     found = re.fullmatch(r"([+-]?(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)\s*+([a-z]*)", text.strip().lower())
-    units = (*_SIZES, ("B", 1))
+    units = _SIZES if context and context.semantics.keeps_older_input else (*_SIZES, ("B", 1))
     unit = next((size for name, size in units if found and name.lower() == (found[2] or "bytes")), 0)
     if found is None or not unit:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid size: "{text}"')
@@ -596,7 +596,9 @@ def _setting_flags(context: CatalogContext, name: str) -> list[str] | None:
 
 
 def _sizes() -> Rows:
-    yield CatalogFunction("pg_size_bytes", (TEXT,), INT8, lambda context, text: size_of_text(text))
+    yield CatalogFunction(
+        "pg_size_bytes", (TEXT,), INT8, lambda context, text: size_of_text(text, context), with_env=True
+    )
     yield CatalogFunction("pg_size_pretty", (INT8,), TEXT, lambda context, size: size_text(size))
 
 
