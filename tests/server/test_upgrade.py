@@ -128,7 +128,9 @@ def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, t
         roll((1,), None, "--hold-version", str(version))
         # leaseholders on the old release may not know the citext type
         with txndb.connect(nodes[1].url) as conn:
-            assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
+            # The scan locks only keys that the writer has passed, because an older writer would abort it.
+            query = f"SELECT v FROM t WHERE k BETWEEN 1 AND {acknowledged[1]} AND v::citext = 'A' LIMIT 1"
+            assert conn.execute(query).fetchall() == [("a",)]
             if version >= 3:
                 conn.execute(DEFINITIONS)
             if version >= Since.COLLATIONS:
