@@ -25,10 +25,11 @@ from tests.fuzz.concurrent.script import (
 )
 
 _DATABASE: Final = "concurrent_sessions"
-_OPTIONS: Final = "-c deadlock_timeout=1h -c client_min_messages=error -c jit=off"
+_OPTIONS: Final = "-c deadlock_timeout=1h -c client_min_messages=error -c jit=off -c constraint_exclusion=off"
 """The settings of the PostgreSQL connections.
 
 The long `deadlock_timeout` keeps PostgreSQL from breaking deadlocks, since its choice of victim depends on timing.
+Constraint exclusion is off, because it would skip the rows of a snapshot that is older than a partition's CHECK.
 """
 _POLL_S: Final = 0.002
 _BOUND_S: Final = 60
