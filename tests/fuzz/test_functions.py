@@ -26,10 +26,10 @@ pytestmark = pytest.mark.fuzz
 
 _POLYMORPHIC: Final = {2276: 25, 2277: 1007, 2283: 23, 2776: 25, 5077: 1700, 5078: 1231}
 _TEXT: Final = 25
-_PSEUDO: Final = (2249, 3500)
-"""The oids of the pseudo-types record and anyenum.
+_NEEDS_CATALOG: Final = (2205, 2249, 3500)
+"""The oids of regclass and of the pseudo-types record and anyenum.
 
-Built-ins that take them are not tested, because writing such an argument needs a user-defined type.
+Built-ins that take them are not tested here, because writing such an argument needs a relation or a user-defined type.
 """
 
 
@@ -37,15 +37,15 @@ def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:
     """Yield the kind, name, argument types and variadic type of every function, operator, aggregate and cast."""
     for name, functions in FUNCTIONS.items():
         for function in functions:
-            if not set(_PSEUDO) & set(function.args):
+            if not set(_NEEDS_CATALOG) & set(function.args):
                 yield "fn", name, function.args, function.variadic and function.variadic.oid
     for name, operators in OPERATORS.items():
         for operator in operators:
-            if operator.args[0] not in _PSEUDO:
+            if operator.args[0] not in _NEEDS_CATALOG:
                 yield "op", name, operator.args, None
     for name, aggregates in AGGREGATES.items():
         for aggregate in aggregates:
-            if aggregate.args and not aggregate.prepare and not set(_PSEUDO) & set(aggregate.args):
+            if aggregate.args and not aggregate.prepare and not set(_NEEDS_CATALOG) & set(aggregate.args):
                 yield "agg", name, aggregate.args, None
     for source, target, _, _ in all_casts():
         if type_by_oid(source).name in VALUES and type_by_oid(target).name in VALUES:
