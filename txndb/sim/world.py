@@ -479,8 +479,11 @@ class World:
         client = self._client(10_001)
         try:
             problems = await self.operator.check(client)
-            if any(isinstance(host.core, NodeCore) for host in self.hosts):
-                problems += [f"INSPECT found {row}" for row in (await client.single("INSPECT DATABASE")).rows]
+            # A subclass from `--parts` may replace the SQL layer with one that knows only the workloads' statements.
+            if any(type(host.core) is NodeCore for host in self.hosts):
+                rows = (await client.single("INSPECT DATABASE")).rows
+                if rows:
+                    problems.append(f"INSPECT found {len(rows)} problems, of which the first is {rows[0]}")
             return problems
         except (TxndbError, ConnectionLostError, GaveUpError) as error:
             raise ViolationError(
