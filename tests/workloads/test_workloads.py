@@ -66,7 +66,8 @@ def test_workload_completes_every_kind_of_operation_without_faults(workload: str
     report = world.run()
     assert report.violation == ""
     assert {op.f for op in world.history.ops if op.type == "ok"} - {"past"} == EXPECTED_OPERATIONS[workload]
-    assert not world.workload.check(world.history, real_time=False)
+    # Without real time, the checker of "snapshots" assumes serializable clients, but these may show write skew.
+    assert not world.workload.check(world.history, real_time=workload == "snapshots")
 
 
 def _history(*lines: tuple[Any, ...]) -> History:
