@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.types import tid
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import TID
+from txndb.sql.types.textio import text_parser
 
 
 def test_rows_with_colliding_key_hashes_get_distinct_ctids(monkeypatch):
@@ -120,4 +123,4 @@ def test_hashed_ctid_survives_a_client_that_reads_its_block_and_offset_as_signed
     for key in range(-50, 1):
         ctid = tid.usual_ctid(tid.KeySpace(100), (key,))
         block, offset = divmod(ctid, 2**16)
-        assert offset < 2**15 and tid.parse(f"({block - 2**32},{offset})") == ctid
+        assert offset < 2**15 and text_parser(TID)(f"({block - 2**32},{offset})", EvalContext()) == ctid
