@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tracemalloc
 from pathlib import Path
 
 import pytest
+
+from tests.support.sql.harness import Database, error_of, run_async
+from txndb.sql.types.search.configurations import built_in_oid
 
 SELECTIONS = {
     "a sample of all calls": ["--every=11"],
@@ -23,3 +27,23 @@ def test_large_arguments_are_charged_and_do_not_hold_the_event_loop(name: str) -
         command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
+
+
+def test_long_name_of_a_search_configuration_is_not_copied() -> None:
+    name = "É" * 1_000_000
+    tracemalloc.start()
+    try:
+        assert built_in_oid("regconfig", name) is None
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < len(name)
+
+
+def test_long_object_type_is_refused_instead_of_being_quoted() -> None:
+    async def scenario() -> None:
+        session = await Database().postgres18_session()
+        error = await error_of(session, "SELECT pg_get_object_address(repeat('a', 300000), '{t}', '{}')")
+        assert error.code == "54000"
+
+    run_async(scenario())

@@ -20,7 +20,7 @@ SHORT_LENGTH_MAX: Final = 256 * 1024
 _NAMES_BY_POSITION: Final = {
     0: """date_part date_trunc extract timezone to_date to_number to_timestamp gen_salt parse_ident to_tsquery
     websearch_to_tsquery set_config current_setting to_regtypemod oidvectortypes pg_options_to_table pg_size_bytes
-    pg_clear_relation_stats pg_clear_attribute_stats""",
+    pg_clear_relation_stats pg_clear_attribute_stats pg_get_object_address""",
     1: """to_char to_date to_number to_timestamp encode decode digest normalize is_normalized to_tsquery
     websearch_to_tsquery pg_input_is_valid pg_input_error_info""",
     2: "date_add date_subtract date_trunc hmac makeaclitem",

@@ -10,6 +10,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
+from txndb.sql.large_values import LONG_INPUT_LENGTH
 from txndb.sql.types.search import dictionaries
 from txndb.sql.types.search.dictionaries import DICTIONARIES, LANGUAGES, Dictionary, stem_oid
 
@@ -74,6 +75,8 @@ def built_in_oid(kind: str, text: str) -> int | None:
 
     An Estonian one needs its schema, because a user's object of that name takes precedence.
     """
+    if len(text) >= LONG_INPUT_LENGTH:  # No built-in has such a name, and folding its case would be slow.
+        return None
     parts = [part[1:-1] if part[:1] == part[-1:] == '"' else part.lower() for part in text.split(".", 2)]
     oid = _OIDS[kind].get(parts[-1]) if parts[:-1] in ([], ["pg_catalog"]) else None
     return None if oid in ESTONIAN_OIDS and len(parts) == 1 else oid
