@@ -6,7 +6,8 @@ of the tid space. Any other key is hashed into the upper half. The session remem
 for, to resolve collisions and to find the row again.
 
 Keys up to 32,767 are in block 0, and greater ones follow in order from `_FAR_BLOCK` on. The tids between those are the
-ones that releases before 0.17 gave out, with 65,535 keys in a block, and they still find their rows.
+ones that releases before 0.17 gave out, with 65,535 keys in a block, and they still find their rows. Those
+releases gave keys above 70 trillion tids from `_FAR_BLOCK` on, which now stand for other keys.
 """
 
 from __future__ import annotations
