@@ -83,9 +83,7 @@ def _permitted_tables(
 ) -> Iterator[TableDesc]:
     writing = UPDATE + DELETE + TRUNCATE
     suffices = {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}
-    if (
-        st.info.postgres.lock_privilege_covers_weaker_modes
-    ):  # A privilege for one mode allows the weaker ones too.
+    if st.info.postgres.lock_privilege_covers_weaker_modes:
         suffices |= {"ACCESS SHARE": SELECT + INSERT + writing, "ROW SHARE": INSERT + writing}
     checker.must_have(found, suffices.get(mode, writing) + MAINTAIN)
     if isinstance(found, TableDesc):

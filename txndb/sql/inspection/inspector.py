@@ -43,9 +43,8 @@ async def inspecting(context: SessionContext, caller: Block | None) -> AsyncIter
                 yield Inspector(context, caller, await caller.tracking_catalog())
             finally:
                 caller.writes_refused = were_writes_refused
-            await (
-                caller.txn.check()
-            )  # After a lost lock, its writes need not agree with the newest rows (rule K4).
+            # After a lost lock, its writes need not agree with the newest rows (rule K4).
+            await caller.txn.check()
             caller.check_lease()
         else:
             read_ts = None if caller is None or caller.snapshot is None else caller.snapshot.timestamp

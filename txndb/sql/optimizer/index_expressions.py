@@ -116,9 +116,8 @@ def _matches_with_params(index_expr: Expr, expr: Expr) -> bool:
     """Whether `expr` equals `index_expr`, except that it may have parameters where `index_expr` has constants."""
     if isinstance(index_expr, Const):
         return index_expr == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
-    if (
-        isinstance(expr, Call) and expr.is_unlike_stored
-    ):  # A constant argument may show that the values are the same.
+    if isinstance(expr, Call) and expr.is_unlike_stored:
+        # A constant argument may show that the values are the same.
         expr = replace(expr, is_unlike_stored=False)
     index_args = index_expr.children()
     args = expr.children()

@@ -306,9 +306,8 @@ def _unsupported(relation: str) -> SqlError:
 
 
 def _rows(context: CatalogContext, relation: str) -> dict[int, Row]:
-    if (
-        relation == "pg_auth_members" and not context.info.postgres.tracks_membership_grantors
-    ):  # Its rows have no oids.
+    if relation == "pg_auth_members" and not context.info.postgres.tracks_membership_grantors:
+        # Its rows have no oids.
         raise _unsupported(relation)
     return rows_by(context, relation.replace("pg_authid", "pg_roles"))
 

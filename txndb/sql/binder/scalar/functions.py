@@ -634,9 +634,8 @@ def bind_set(
     if any(function.revision for function in SET_FUNCTIONS[name]):
         function = resolve_set(name, tuple(arg.type for arg in args))
         rows = _call(st, args, function)
-        if (
-            rows.fn is not function.fn
-        ):  # By its name, the executor would find the function without its revision.
+        if rows.fn is not function.fn:
+            # By its name, the executor would find the function without its revision.
             listed = msgspec.structs.replace(
                 rows, type=RECORD, fn=partial(_LazyRows, rows.fn), volatility="s"
             )
