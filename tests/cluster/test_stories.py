@@ -31,6 +31,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.golden import Command, golden_paths, run_golden
+from tests.support.ranges.canaries import canaries_of
 from txndb.ranges.api import TransferLease
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.disk import FREE_BYTES
@@ -42,8 +43,8 @@ from txndb.sql.session.session import Session
 class Story:
     """Runs the commands of one golden script against a simulated cluster, and holds the script's SQL sessions."""
 
-    def __init__(self) -> None:
-        self._world = LeaseWorld()
+    def __init__(self, *canaries: str) -> None:
+        self._world = LeaseWorld(*canaries)
         self._machines: dict[str, SimHost] = {f"n{host.machine}": host for host in self._world.hosts}
         self._sessions: dict[str, SimConnection] = {}
         self._begun: dict[str, asyncio.Task[QueryResult]] = {}
@@ -163,3 +164,13 @@ def _state(host: SimHost) -> str:
 @pytest.mark.parametrize("path", golden_paths("stories"), ids=lambda path: path.stem)
 def test_cluster_fault_script_matches_its_golden_output(path: Path) -> None:
     run_golden(path, Story().handle)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("path", "rule"),
+    [pytest.param(path, rule, id=rule) for path in golden_paths("stories") for rule in canaries_of(path)],
+)
+def test_script_has_another_output_without_its_rule(path, rule):
+    with pytest.raises(AssertionError, match=path.name):
+        run_golden(path, Story(rule).handle, may_rewrite=False)
