@@ -137,3 +137,25 @@ def test_signed_tid_stays_invalid_where_an_older_index_may_hold_the_result():
         return await rows(session, "SELECT *, '(-1,1)'::tid::text FROM v")
 
     assert run_async(scenario()) == [(True, "(4294967295,1)")]
+
+
+@pytest.mark.parametrize(
+    ("text", "type_name", "sqlstate"),
+    [
+        ("'9223372036854775808'", "xid8", "0A000"),
+        ("'037777777777'", "oid", "0A000"),
+        ("'0x' || repeat('0', 600) || '1'", "oid", "54000"),
+        ("'0x1p3' || repeat(' ', 600)", "float8", "54000"),
+        ("'$.time(12345678901)'", "jsonpath", "54000"),
+        ("'$.**{2000000000}'", "jsonpath", "54000"),
+    ],
+)
+def test_unsupported_input_is_not_reported_as_invalid(text, type_name, sqlstate):
+    async def scenario():
+        session = await Database().session()
+        assert await rows(session, f"SELECT pg_input_is_valid(repeat('0', 600) || 'z', '{type_name}')") == [
+            (False,)
+        ]
+        return await outcome(session, f"SELECT pg_input_is_valid({text}, '{type_name}')")
+
+    assert run_async(scenario()).error == sqlstate

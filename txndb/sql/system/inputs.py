@@ -89,7 +89,11 @@ def _error_of(env: EvalContext, read: Callable[[], Datum], type_: SqlType, domai
 
 def _input_error(env: EvalContext, text: str, type_name: str) -> SqlError | None:
     type_, domain_id = _named_type(env, type_name)
-    return _error_of(env, lambda: parse_text(type_, text, env), type_, domain_id)
+    error = _error_of(env, lambda: parse_text(type_, text, env), type_, domain_id)
+    is_out_of_range = error is not None and error.code == SqlState.NUMERIC_VALUE_OUT_OF_RANGE
+    if is_out_of_range and not env.semantics.is_stored and parse_type_name(type_name).name == "xid8":
+        raise FeatureNotSupportedError("xid8 values beyond the range of bigint are not supported")
+    return error
 
 
 def _is_valid(env: EvalContext, text: str, type_name: str) -> bool:

@@ -14,6 +14,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import (
     CACHED_LENGTH_MAX,
+    COPIED_BYTES_PER_STEP,
     ESCAPED_PARTS,
     PART_BYTES,
     Progress,
@@ -21,6 +22,7 @@ from txndb.sql.large_values import (
     joined,
     paced,
     paced_sort,
+    pause,
     substituted,
 )
 from txndb.sql.types.context import EvalContext
@@ -87,9 +89,11 @@ def _parse(text: str, ctx: EvalContext) -> str:
 def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
     at = 0
     end = len(text.rstrip(BLANKS))
+    pause(end // COPIED_BYTES_PER_STEP)
     while at < end:
         found = _PAIR.match(text, at)
         if found is None:
+            pause(end // COPIED_BYTES_PER_STEP)
             check_escapes(text)
             raise sql_error(SqlState.SYNTAX_ERROR, f"syntax error in hstore, in the pair at position {at}")
         key = _unescape(found[1] or found[2] or "")

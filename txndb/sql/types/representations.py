@@ -84,6 +84,8 @@ _FLOAT: Final = re.compile(
     r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
 )
 _FLOAT_SPECIAL: Final = re.compile(r"[+-]?(nan|inf|infinity)")
+_LARGE_OCTAL: Final = re.compile(r"\s*+[+-]?0++[1-3]?[0-7]{10}\s*+", re.ASCII)
+"""PostgreSQL 18 accepts such an oid, although its digits are out of range as a decimal number."""
 _FLOAT4_MAX: Final = 3.4028235677973366e38
 _FLOAT4_TINY: Final = 2.0**-150
 _UUID: Final = re.compile(
@@ -118,6 +120,10 @@ def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
         # Twenty digits are already too many for an int64; int() itself refuses thousands of them.
         value = int(f"{match[1]}{match[2] or 0}") if len(match[2]) <= 20 else high + 1
         if not low <= value <= high:
+            if wraps and _LARGE_OCTAL.fullmatch(text) and not ctx.semantics.is_stored:
+                raise sql_error(
+                    SqlState.FEATURE_NOT_SUPPORTED, f"octal input is not supported for type {name}"
+                )
             raise sql_error(
                 SqlState.NUMERIC_VALUE_OUT_OF_RANGE, f'value "{text}" is out of range for type {name}'
             )
@@ -145,7 +151,7 @@ def _special_float(
 ) -> float:
     word = as_keyword(text)
     if not _FLOAT_SPECIAL.fullmatch(word):
-        if spellings.may_respell(text, ctx) and (usual := spellings.usual_float(text)) != text:
+        if (usual := spellings.respelled(text, ctx, spellings.usual_float)) != text:
             return parse(usual, ctx)
         invalid_syntax(type_name, text)
     return float("nan" if "nan" in word else word)  # NaN has no sign

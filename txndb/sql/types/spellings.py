@@ -11,9 +11,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache
+from itertools import islice
 from typing import Final, TypeVar
 
-from txndb.errors import SqlError
+from txndb.errors import SqlError, sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import find_zone, named_zones
@@ -21,12 +23,28 @@ from txndb.sql.types.zones import find_zone, named_zones
 T = TypeVar("T")
 RESPELLED_CHARACTERS_MAX: Final = 512
 _HEXADECIMAL_FLOAT: Final = re.compile(r"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
+_RUN: Final = re.compile(r"\s++|0++|.", re.ASCII)
 _KEYWORD_CHARACTERS_MAX: Final = 10
 """PostgreSQL compares only so many characters of a unit's name."""
 
 
-def may_respell(text: str, ctx: EvalContext) -> bool:
-    return len(text) <= RESPELLED_CHARACTERS_MAX and not ctx.semantics.keeps_older_input
+def respelled(text: str, ctx: EvalContext, respell: Callable[[str], str]) -> str:
+    """Return the usual spelling of a text that its parser has rejected, or else the text itself.
+
+    Raise 54000 for a rare spelling that is padded beyond the limit, because it may well be valid.
+    """
+    if len(text) <= RESPELLED_CHARACTERS_MAX:
+        return text if ctx.semantics.keeps_older_input else respell(text)
+    runs = islice(_RUN.finditer(text), RESPELLED_CHARACTERS_MAX + 1)
+    unpadded = "".join(text[run.start()] for run in runs)
+    if (
+        len(unpadded) <= RESPELLED_CHARACTERS_MAX
+        and not ctx.semantics.is_stored
+        and respell(unpadded) != unpadded
+    ):
+        message = f'a value that is spelled like "{unpadded}" can have at most {RESPELLED_CHARACTERS_MAX} characters'
+        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, message)
+    return text
 
 
 def with_rare_spellings(
@@ -38,7 +56,7 @@ def with_rare_spellings(
         try:
             return parse(text, ctx)
         except SqlError:
-            if may_respell(text, ctx) and (usual := respell(text)) != text:
+            if (usual := respelled(text, ctx, respell)) != text:
                 with suppress(SqlError):  # The first error quotes the text as it was written.
                     return parse(usual, ctx)
             raise

@@ -274,8 +274,11 @@ class _Parser:
 
     def integer(self) -> int:
         digits = notation.plain_input(self.tokens[self.at][1]) if self.at < len(self.tokens) else ""
-        if not re.fullmatch("[0-9]{1,9}", digits):
+        if not re.fullmatch("[0-9]+", digits):
             self.fail()
+        if len(digits) > 9:
+            message = "a precision or a nesting level in a jsonpath can have at most 9 digits"
+            raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, message)
         self.at += 1
         return int(digits)
 
