@@ -436,14 +436,20 @@ def modes():
         ),
         """## Changes that postgres18 does not adopt
 
-        - A bound PL/pgSQL cursor has its variable's name if that is free.
-        - CREATE INDEX, REFRESH MATERIALIZED VIEW and similar commands keep the session's `search_path`.
-        - The session zone's abbreviations have no precedence in JSON paths and `generate_series`, or in a stored
-          definition's AT TIME ZONE.
-        - Removed names, such as the setting `lc_collate` and the privilege RULE, still work.
-        - A partitioned table may still be UNLOGGED, and an index with NULLS NOT DISTINCT may become a primary key.
-        - A NULL key in `json_build_object` or `json_object_agg` raises 22023 instead of 22004.
-        - Printed view definitions qualify every column.""",
+        | What txndb does instead | Why |
+        | --- | --- |
+        | A bound PL/pgSQL cursor has its variable's name if that is free. | Existing programs fetch by that name. |
+        | CREATE INDEX, REFRESH and the like keep the `search_path`. | Existing functions rely on that path. |
+        | Removed names, such as `lc_collate` and the privilege RULE, still work. | Existing programs would fail. |
+        | A partitioned table may be UNLOGGED. | Existing migrations would fail. |
+        | An index with NULLS NOT DISTINCT may become a primary key. | Existing migrations would fail. |
+        | A NULL key in `json_build_object` or `json_object_agg` raises 22023, not 22004. | Programs catch it. |
+        | An `oid` with a leading zero is decimal, not octal. | Existing input would silently change its value. |
+        | Printed view definitions qualify every column. | They mean the same, and saved ones still compare equal. |
+
+        The session zone's abbreviations also have no precedence in a stored definition's AT TIME ZONE, or in the JSON
+        path operators and the `jsonb_path_` functions without `_tz`. An index may hold their results, which therefore
+        cannot depend on the session.""",
     )
 
 

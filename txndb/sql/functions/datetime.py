@@ -57,7 +57,7 @@ def _difference(function: Function) -> Function:
     return replace(function, revision=_with_infinity(partial(function.fn, may_be_infinite=True)))
 
 
-def _with_zone_name(argument: int, function: Function) -> Function:
+def with_zone_name(argument: int, function: Function) -> Function:
     """Add the revision of a function that takes a zone's name, which may be an abbreviation of the session's zone."""
     revision = Revision(
         lambda postgres: postgres.prefers_session_zone_abbreviations,
@@ -155,17 +155,15 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("timeofday", (), TEXT, templates.time_of_day, needs="clock"),
     Function("date_trunc", (TEXT, TIMESTAMP), TIMESTAMP, fns.date_trunc),
     _zoned("date_trunc", (TEXT, TIMESTAMPTZ), TIMESTAMPTZ, fns.date_trunc_tz),
-    _with_zone_name(
-        2, Function("date_trunc", (TEXT, TIMESTAMPTZ, TEXT), TIMESTAMPTZ, fns.date_trunc_in_zone)
-    ),
+    with_zone_name(2, Function("date_trunc", (TEXT, TIMESTAMPTZ, TEXT), TIMESTAMPTZ, fns.date_trunc_in_zone)),
     Function("date_trunc", (TEXT, INTERVAL), INTERVAL, fns.date_trunc_interval),
     *(Function("date_bin", (INTERVAL, t, t), t, fns.date_bin) for t in (TIMESTAMP, TIMESTAMPTZ)),
     _difference(Function("age", (TIMESTAMP, TIMESTAMP), INTERVAL, interval.age)),
     _difference(_zoned("age", (TIMESTAMPTZ, TIMESTAMPTZ), INTERVAL, fns.age_timestamptz)),
     _difference(_now("age", (TIMESTAMP,), INTERVAL, fns.age_until_today)),
     _difference(_now("age", (TIMESTAMPTZ,), INTERVAL, fns.age_tz_until_today)),
-    _with_zone_name(0, Function("timezone", (TEXT, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_zone)),
-    _with_zone_name(0, Function("timezone", (TEXT, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_zone)),
+    with_zone_name(0, Function("timezone", (TEXT, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_zone)),
+    with_zone_name(0, Function("timezone", (TEXT, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_zone)),
     _now("timezone", (TEXT, TIMETZ), TIMETZ, clock.at_zone, reads_semantics=True),
     Function("timezone", (INTERVAL, TIMESTAMPTZ), TIMESTAMP, fns.timestamptz_at_offset),
     Function("timezone", (INTERVAL, TIMESTAMP), TIMESTAMPTZ, fns.timestamp_at_offset),
@@ -180,8 +178,8 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         16,
         _zoned("date_add", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_add_interval),
         _zoned("date_subtract", (TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, arithmetic.timestamptz_sub_interval),
-        _with_zone_name(2, Function("date_add", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.add_in_zone)),
-        _with_zone_name(
+        with_zone_name(2, Function("date_add", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.add_in_zone)),
+        with_zone_name(
             2, Function("date_subtract", (TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, fns.subtract_in_zone)
         ),
     ),
@@ -200,7 +198,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
         "make_timestamp", _FIELDS, TIMESTAMP, fns.make_timestamp, parameters="year month mday hour min sec"
     ),
     _zoned("make_timestamptz", _FIELDS, TIMESTAMPTZ, fns.make_timestamptz),
-    _with_zone_name(
+    with_zone_name(
         6,
         Function(
             "make_timestamptz",

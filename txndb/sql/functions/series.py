@@ -9,6 +9,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.functions.datetime import with_zone_name
 from txndb.sql.functions.definition import Builtin, SetFunction, added
 from txndb.sql.types.arithmetic import timestamptz_add_interval
 from txndb.sql.types.context import EvalContext
@@ -20,7 +21,7 @@ from txndb.sql.types.datetime.interval import (
     infinite_sign,
 )
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.zones import zone_by_name
+from txndb.sql.types.zones import UTC, Zone, zone_in
 
 
 def _ascends(step: int | Decimal) -> bool:
@@ -61,8 +62,10 @@ def _in_zone(ctx: EvalContext, start: int, stop: int, step: Interval) -> Iterato
     return _timestamps(start, stop, step, partial(timestamptz_add_interval, ctx))
 
 
-def _in_named_zone(start: int, stop: int, step: Interval, zone_name: str) -> Iterator[tuple[int]]:
-    zone = zone_by_name(zone_name)
+def _in_named_zone(
+    start: int, stop: int, step: Interval, zone_name: str, *, session: Zone = UTC
+) -> Iterator[tuple[int]]:
+    zone = zone_in(session, zone_name)
     return _timestamps(start, stop, step, lambda value, span: add_to_timestamptz(value, span, zone))
 
 
@@ -73,5 +76,8 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _series((NUMERIC, NUMERIC, NUMERIC), NUMERIC, _numerics, optional=1),
     _series((TIMESTAMP, TIMESTAMP, INTERVAL), TIMESTAMP, _timestamps),
     _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, _in_zone, needs="session"),
-    *added(16, _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, _in_named_zone)),
+    *added(
+        16,
+        with_zone_name(3, _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL, TEXT), TIMESTAMPTZ, _in_named_zone)),
+    ),
 )

@@ -631,7 +631,10 @@ def bind_set(
         )
         if (older := as_defined(st, call, matches)) is not matches:
             return CATALOG_ROWS, (older,), columns
-    if any(function.revision for function in SET_FUNCTIONS[name]):
+    if any(
+        function.revision and len(args) >= len(function.arg_types) - function.optional
+        for function in SET_FUNCTIONS[name]
+    ):
         function = resolve_set(name, tuple(arg.type for arg in args))
         rows = _call(st, args, function)
         if rows.fn is not function.fn:

@@ -11,7 +11,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 from txndb.sql.types.datetime.fromtemplate import TemplateFields
-from txndb.sql.types.zones import Zone
+from txndb.sql.types.zones import UTC, Zone
 
 _CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
 _TIMES: Final = tuple(
@@ -60,19 +60,21 @@ class PathDateTime(NamedTuple):
         return f"{date}{date and time and 'T'}{time}{zone} {era}".rstrip()
 
 
-def read(text: str, template: str | None, *, reads_zone_names: bool = False) -> PathDateTime:
-    """Parse a string by the template, or as ISO 8601 without one."""
+def read(
+    text: str, template: str | None, *, reads_zone_names: bool = False, session: Zone = UTC
+) -> PathDateTime:
+    """Parse a string by the template, or as ISO 8601 without one. The abbreviations of `session` take precedence."""
     if template is None:
         for usual in _ISO_WITH_ZONE_NAME if reads_zone_names and text.rstrip()[-1:].isalpha() else _ISO:
             with suppress(SqlError):
-                return read(text, usual)
+                return read(text, usual, session=session)
         hint = "Use a datetime template argument to specify the input data format."
         raise sql_error(
             SqlState.INVALID_ARGUMENT_FOR_SQL_JSON_DATETIME_FUNCTION,
             f'datetime format is not recognized: "{text}"',
             hint=hint,
         )
-    found = TemplateFields(text, template, exact=True)
+    found = TemplateFields(text, template, exact=True, session=session)
     dated = found.fields.keys() - _CLOCK - {"TZH", "TZM"}
     timed = found.fields.keys() & _CLOCK
     if not timed and (not dated or found.offset() is not None):
@@ -117,9 +119,11 @@ def apply_method(
     reads_zone_names: bool = False,
 ) -> PathDateTime:
     """Implement `.datetime()`, `.date()`, `.time()`, `.time_tz()`, `.timestamp()` and `.timestamp_tz()`."""
+    template = arguments[0] if arguments and method == "datetime" else None
+    session = ctx.zone if ctx and reads_zone_names and not ctx.semantics.is_stored else UTC
+    given = read(text, template, reads_zone_names=reads_zone_names, session=session)
     if method == "datetime":
-        return read(text, arguments[0] if arguments else None, reads_zone_names=reads_zone_names)
-    given = read(text, None, reads_zone_names=reads_zone_names)
+        return given
     days, time_us, east = given
     is_time = method in ("time", "time_tz")
     is_zoned = method.endswith("_tz")
