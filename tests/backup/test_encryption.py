@@ -10,7 +10,7 @@ import txndb
 from tests.support.backup.databases import code, one, other, rows  # noqa: F401
 from tests.support.skips import Capability, require
 from txndb.shell.cli import main
-from txndb.sql.session.redaction import fingerprint, for_log
+from txndb.sql.session.shared.redaction import fingerprint, for_log
 
 KEY, WRONG_KEY = (f"encryption_key = '{digits * 32}'" for digits in ("0f", "1f"))
 

@@ -8,7 +8,7 @@ import msgspec
 from txndb.encoding.locations import IndexLocation
 from txndb.sql.backup.backup import BackupCheckpoint
 from txndb.sql.backup.parts import Backlog, Position, divide
-from txndb.sql.session.cluster import RangeShape
+from txndb.sql.session.shared.cluster import RangeShape
 
 INDEXES = [IndexLocation(5, 1), IndexLocation(6, 1, 4, 3), IndexLocation(7, 1, 4, 3), IndexLocation(8, 2)]
 KEYS = [(index, start + bytes([n])) for index in INDEXES for start, _ in index.spans for n in range(6)]

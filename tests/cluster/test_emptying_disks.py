@@ -14,7 +14,7 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
-from txndb.sql.session import disk_reserve
+from txndb.sql.session.shared import disk_reserve
 
 PURGE = "VACUUM (PURGE_DROPPED)"
 JUNK_BYTES = 400_000

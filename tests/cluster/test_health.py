@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.cluster.node import Node
-from txndb.sql.session.statement_stats import KINDS_MAX, Statements, for_log
+from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements, for_log
 
 
 @pytest.fixture

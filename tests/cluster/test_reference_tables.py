@@ -10,7 +10,7 @@ from txndb.errors import TxndbError
 from txndb.ranges import api
 from txndb.resources.limits import NodeLimits
 from txndb.sim.machine import process
-from txndb.sql.session import reference_tables
+from txndb.sql.session.blocks import reference_tables
 from txndb.txn.routing import Sender
 
 READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import TxndbError
-from txndb.sql.session.batching.statement import BatchedStatement
+from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 
 GATEWAY = 2
 ADD = "UPDATE t SET v = v + 1 WHERE k = {} RETURNING v"

@@ -14,8 +14,8 @@ from txndb.releases.versions import Since
 from txndb.sim.clients import SimConnection
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.session.api import Notice
-from txndb.sql.session.registry import Sessions
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.registry import Sessions
 
 READ = "SELECT v FROM t WHERE k = 1"
 WRITE = "UPDATE t SET v = 5 WHERE k = 1"

@@ -18,7 +18,7 @@ from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percen
 from txndb.releases.versions import Since
 from txndb.sql.explain import describe
 from txndb.sql.plan import physical
-from txndb.sql.session.statement_stats import BOUNDS_US
+from txndb.sql.session.shared.statement_stats import BOUNDS_US
 
 
 class ConsoleWorld(PlaceWorld):

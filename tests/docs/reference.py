@@ -23,7 +23,7 @@ from txndb.sql.catalog.without_effect import declarations, is_setting_without_ef
 from txndb.sql.functions import registry
 from txndb.sql.functions.definition import Aggregate, Operator, SetFunction, WindowFunction
 from txndb.sql.functions.refused import REFUSED
-from txndb.sql.session.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
+from txndb.sql.session.shared.abort_causes import CAUSES_BY_SQLSTATE, AbortCause
 from txndb.sql.system import catalog_functions
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.core import DEFINITIONS, format_type, type_extension

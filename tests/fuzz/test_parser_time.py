@@ -18,7 +18,7 @@ from txndb.client.placeholders import convert
 from txndb.errors import TxndbError
 from txndb.shell.statements import spans
 from txndb.sql.parse import normalize, parse, scan, tokenize
-from txndb.sql.session.redaction import fingerprint
+from txndb.sql.session.shared.redaction import fingerprint
 from txndb.sql.types.numeric.templates import number_to_char
 from txndb.sql.types.text.identifiers import parse_ident
 from txndb.sql.types.zones import find_zone

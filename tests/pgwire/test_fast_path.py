@@ -27,10 +27,10 @@ from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
 from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.session.at_once import AtOnce
-from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.queries.portals import Portal
-from txndb.sql.session.routing import Router
+from txndb.sql.session.shortcuts.at_once import AtOnce
+from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
+from txndb.sql.session.shortcuts.routing import Router
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);

@@ -16,7 +16,7 @@ import txndb
 from txndb.pgwire import backend, frontend
 from txndb.server.embedded import open_embedded
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError
-from txndb.sql.session.routing import Router
+from txndb.sql.session.shortcuts.routing import Router
 
 SCHEMA = """DROP SCHEMA IF EXISTS pipelines CASCADE; CREATE SCHEMA pipelines; SET search_path = pipelines;
     CREATE TABLE parents (k int PRIMARY KEY); INSERT INTO parents SELECT generate_series(0, 27);

@@ -12,7 +12,7 @@ from tests.support.pgwire.raw_client import Raw, batch
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import DataRow, ErrorResponse, NotificationResponse
 from txndb.server.embedded import open_embedded
-from txndb.sql.session import streaming
+from txndb.sql.session.running import streaming
 
 
 class Kind(NamedTuple):

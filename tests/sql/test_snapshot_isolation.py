@@ -12,7 +12,7 @@ from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.errors import RetryError
 from txndb.releases.versions import BINARY_VERSION, Since
-from txndb.sql.ddl import backfill
+from txndb.sql.ddl.index_data import backfill
 
 BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
 SCHEMA = """CREATE TABLE parent (k int PRIMARY KEY, u int UNIQUE, v int);

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.catalog.statistics import UNKNOWN_TABLE
-from txndb.sql.session.redaction import fingerprint
-from txndb.sql.session.statement_stats import Statements
+from txndb.sql.session.shared.redaction import fingerprint
+from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.statistics import sampling
 from txndb.sql.statistics.sizes import RangeSize, measure
 

@@ -20,7 +20,7 @@ from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.ast.queries import Node
-from txndb.sql.session.settings import AUTHORIZATION, ROLE
+from txndb.sql.session.configuration.settings import AUTHORIZATION, ROLE
 from txndb.sql.system import catalog_functions, system_schemas
 from txndb.sql.system.relations import no_rows
 from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_18

@@ -11,7 +11,7 @@ from txndb.client.target import parse_target
 from txndb.errors import ProtocolError, SqlError
 from txndb.releases.versions import Since
 from txndb.shell.migrate.address import connection_string
-from txndb.sql.session.redaction import fingerprint, for_log
+from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.pgoutput import parse_message
 

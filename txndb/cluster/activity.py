@@ -1,4 +1,4 @@
-"""Collects sessions, locks and memory use from all nodes (`txndb.sql.session.registry.Peers`).
+"""Collects sessions, locks and memory use from all nodes (`txndb.sql.session.shared.registry.Peers`).
 
 A node that does not answer is left out, with its sessions and the locks of the ranges that it leads.
 """
@@ -20,8 +20,8 @@ from txndb.memory.shortage import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks
-from txndb.sql.session import wait_notices
-from txndb.sql.session.registry import Sessions
+from txndb.sql.session.monitoring import wait_notices
+from txndb.sql.session.shared.registry import Sessions
 from txndb.txn.gather import gather
 
 T = TypeVar("T")

@@ -16,7 +16,7 @@ from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.collation_check import CollationCheck
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types import icu
 from txndb.txn.gather import gather
 

@@ -19,7 +19,7 @@ from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, SessionInfo, VirtualTable
-from txndb.sql.session.statement_stats import Statements
+from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.txn.gather import gather
 

@@ -31,11 +31,11 @@ from txndb.primitives.ids import AttemptId
 from txndb.ranges import api, keys
 from txndb.ranges.command import GcCommand
 from txndb.ranges.replica import Replica
-from txndb.sql.ddl.lost_data import mark_lost_data
+from txndb.sql.ddl.relations.lost_data import mark_lost_data
 from txndb.sql.jobs.records import JobType, Status, read_jobs, set_status
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.dispatch import expect, send_to_key

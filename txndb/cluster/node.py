@@ -99,8 +99,8 @@ from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
 from txndb.resources.scheduler import IS_ROUTED, TENANT, Flow
 from txndb.sql.large_values import CHARGED
-from txndb.sql.session.cluster import Purged
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.cluster import Purged
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.attempt import Attempt

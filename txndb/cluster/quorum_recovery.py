@@ -41,7 +41,7 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import APPLY_BYTES_MAX
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
-from txndb.sql.ddl.lost_data import has_keys_in
+from txndb.sql.ddl.relations.lost_data import has_keys_in
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine

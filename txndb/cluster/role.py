@@ -22,7 +22,7 @@ from txndb.cluster.wire.routes import Routes
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
-from txndb.sql.session.cluster import Purged
+from txndb.sql.session.shared.cluster import Purged
 from txndb.txn.api import KV
 from txndb.txn.attempt import Attempt
 

@@ -41,20 +41,20 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
-from txndb.sql.ddl.database_versions import default_versions
-from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, collect_garbage
+from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage
+from txndb.sql.ddl.objects.database_versions import default_versions
 from txndb.sql.executor.scans import scan_spec
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
 from txndb.sql.replication.status import slot_tables
-from txndb.sql.session.block import reading
-from txndb.sql.session.cluster import Purged, RangePlace, RangeShape
+from txndb.sql.session.blocks.block import reading
+from txndb.sql.session.configuration.settings import Settings
 from txndb.sql.session.logins import Login, find_login, login_in
 from txndb.sql.session.planning.asof import follower_function
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import Settings
+from txndb.sql.session.shared.cluster import Purged, RangePlace, RangeShape
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.snapshots.function import partitions_function
 from txndb.sql.startup import open_session
 from txndb.sql.statistics.sizes import RangeSize

@@ -9,8 +9,8 @@ from txndb.cluster.role import NodeRole
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
 from txndb.sql.catalog.activity import StatementFilter, StatementReport
-from txndb.sql.session.services import SqlServices
-from txndb.sql.session.settings import Settings
+from txndb.sql.session.configuration.settings import Settings
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.refresh import Refresher
 from txndb.txn.gather import gather
 

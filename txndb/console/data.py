@@ -20,7 +20,7 @@ from txndb.primitives.ids import RangeId
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.spans import key_text
+from txndb.sql.ddl.placement.spans import key_text
 
 HOT_RANGES: Final = 5
 _KEY_CHARS: Final = 200

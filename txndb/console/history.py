@@ -22,7 +22,7 @@ from txndb.cluster.machines import machine_of_member
 from txndb.cluster.node import Node
 from txndb.console.peers import reachable
 from txndb.primitives.ids import NodeId
-from txndb.sql.session.statement_stats import BOUNDS_US
+from txndb.sql.session.shared.statement_stats import BOUNDS_US
 from txndb.txn.gather import gather
 
 Metrics = Callable[[], dict[str, float]]

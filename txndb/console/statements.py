@@ -21,8 +21,8 @@ from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.explain.describe import PlanDescriber
 from txndb.sql.explain.formats import Style, plan_lines
 from txndb.sql.plan.physical import Plan
-from txndb.sql.session.redaction import for_log
-from txndb.sql.session.statement_stats import TRACES_MAX
+from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.statement_stats import TRACES_MAX
 from txndb.sql.types import DEFAULT_CONTEXT
 from txndb.txn.gather import gather
 from txndb.txn.tracing import StatementTrace

@@ -108,7 +108,8 @@ def brings_data(command: Command) -> bool:
 def changes_catalog(command: Command) -> bool:
     """Whether a command only changes definitions or deletes rows of the catalog, as DROP and TRUNCATE do.
 
-    It may use a full disk's reserve. Gateways decide which statements get that far (`txndb.sql.session.disk_reserve`).
+    It may use a full disk's reserve. Gateways decide which statements get that far
+    (`txndb.sql.session.shared.disk_reserve`).
     """
     if not isinstance(command, OnePhaseCommand | PrepareCommand):
         return False

@@ -73,6 +73,52 @@ ALIASES: Final = {
     **_moved("txndb.sql.executor", "txndb.sql.executor.sequences", "compat"),
     **_moved("txndb.sql.executor", "txndb.sql.executor.spill", "sizes spool stores"),
     **_moved("txndb.sql.executor", "txndb.sql.executor.writes", "published_writes transient_rows writer"),
+    **_moved("txndb.sql.ddl", "txndb.sql.ddl.acl", "roles"),
+    **_moved("txndb.sql.ddl", "txndb.sql.ddl.expressions", "definitions session_values virtual_columns"),
+    **_moved("txndb.sql.ddl", "txndb.sql.ddl.functions", "aggregates routines triggers"),
+    **_moved(
+        "txndb.sql.ddl",
+        "txndb.sql.ddl.index_data",
+        "backfill centroids concurrent_index garbage index_columns",
+    ),
+    **_moved("txndb.sql.ddl", "txndb.sql.ddl.integrity", "foreign_keys not_nulls"),
+    **_moved(
+        "txndb.sql.ddl",
+        "txndb.sql.ddl.objects",
+        "collations database_versions databases extensions large_objects subscriptions text_search types",
+    ),
+    **_moved("txndb.sql.ddl", "txndb.sql.ddl.placement", "colocation reference_tables spans tablespaces"),
+    **_moved("txndb.sql.ddl.recursion", "txndb.sql.ddl.relations.recursion", "actions clones indexes"),
+    **_moved(
+        "txndb.sql.ddl",
+        "txndb.sql.ddl.relations",
+        "alter alter_options alter_views columns constraints create exclusions indexes lost_data "
+        "sequences statistics views",
+    ),
+    **_moved(
+        "txndb.sql.ddl", "txndb.sql.ddl.derived_types", "composites domains extension_domains range_types"
+    ),
+    **_moved(
+        "txndb.sql.session",
+        "txndb.sql.session.blocks",
+        "block block_state migrations reference_tables snapshot_isolation",
+    ),
+    **_moved(
+        "txndb.sql.session", "txndb.sql.session.configuration", "identity search_path settings timeouts"
+    ),
+    **_moved("txndb.sql.session", "txndb.sql.session.monitoring", "audit backend_status wait_notices"),
+    **_moved("txndb.sql.session", "txndb.sql.session.running", "destinations execution runner streaming"),
+    **_moved(
+        "txndb.sql.session",
+        "txndb.sql.session.shared",
+        "abort_causes cluster disk_reserve redaction registry services statement_stats",
+    ),
+    **_moved(
+        "txndb.sql.session.batching",
+        "txndb.sql.session.shortcuts.batching",
+        "batch queues statement submitter",
+    ),
+    **_moved("txndb.sql.session", "txndb.sql.session.shortcuts", "at_once routing"),
     **_moved("txndb.testing.jepsen", "txndb.tools", "libpq"),
     **_moved("txndb.txn", "txndb.txn.locks", "escalation held_locks locking prefetch unlocking yielding"),
     **_moved(
@@ -87,6 +133,8 @@ ALIASES: Final = {
     "txndb.sql.executor.sequences": "txndb.sql.executor.sequences.functions",
     "txndb.testing.jepsen.channel": "txndb.tools.connections",
 }
+FORMER_PACKAGES: Final = ("txndb.sql.ddl.recursion", "txndb.sql.session.batching")
+"""Packages that have moved. Each is imported as an empty package, so that its modules are not loaded a second time."""
 
 
 class AliasImporter:
@@ -95,6 +143,8 @@ class AliasImporter:
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if name in FORMER_PACKAGES:
+            return ModuleSpec(name, None, is_package=True)
         return ModuleSpec(name, self) if name in ALIASES else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:

@@ -13,7 +13,7 @@ from txndb.cluster.node import Node
 from txndb.pgwire.backend import secret_bytes
 from txndb.releases.versions import Since
 from txndb.server.pg.listener import PgServer
-from txndb.sql.session.services import is_process_of
+from txndb.sql.session.shared.services import is_process_of
 
 _CANCEL: Final = "cancel request"
 _CANCEL_LONG: Final = "cancel with a long key"

@@ -22,7 +22,7 @@ from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, SqlError, StoreError
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import CEILINGS, DRAIN_S, NodeLimits
-from txndb.sql.session.settings import Settings
+from txndb.sql.session.configuration.settings import Settings
 
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORTS: Final = {"sql": 7432, "rpc": 7433, "http": 7480}

@@ -20,9 +20,10 @@ from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive
 from txndb.sql import startup
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.session import backend_status, tenants
+from txndb.sql.session import tenants
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.guard import Guard
+from txndb.sql.session.monitoring import backend_status
 
 OVERLOADED_SHARE: Final = 0.15
 _STEPS_US: Final = (1_000, 3_000, 6_000)

@@ -22,7 +22,7 @@ from txndb.sim.broken.variants import Variant
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
-from txndb.sql.ddl import backfill, garbage
+from txndb.sql.ddl.index_data import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
 from txndb.sql.replication import epochs, sorting

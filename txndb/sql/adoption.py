@@ -30,8 +30,8 @@ from txndb.sql.jobs.records import (
     read_last_backup,
 )
 from txndb.sql.jobs.schedules import Schedule, decode_schedule
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_job_session, open_maintenance_session
 from txndb.sql.workers.backup_job import BackupDetails, resume_backup
 from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes

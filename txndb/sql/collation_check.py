@@ -23,9 +23,9 @@ from txndb.sql.catalog.key_versions import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.stored_keys import StoredKeys
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.txn.gather import gather
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from txndb.releases.versions import Since
 from txndb.sql.ddl.compat import migrate, needs_migration
 from txndb.sql.ddl.context import DdlNotice
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_session
 
 

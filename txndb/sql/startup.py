@@ -16,17 +16,17 @@ from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
 from txndb.sql.commands.inspect import check_index
-from txndb.sql.ddl.database_versions import has_lexemes
 from txndb.sql.ddl.newer_properties import lost_in_older_dumps
+from txndb.sql.ddl.objects.database_versions import has_lexemes
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Notice
-from txndb.sql.session.block import reading
+from txndb.sql.session.blocks.block import reading
+from txndb.sql.session.configuration.settings import GUARDED, ROLE, Settings, must_be_session_setting
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_setting
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.session.temporary import orphaned_schemas
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.types.postgres_versions import COMPATIBILITY

@@ -16,7 +16,7 @@ from tests.support.cluster.columnar import (
 )
 from txndb.cluster.columnar import dispatch
 from txndb.errors import ColumnarMemoryError, SqlError
-from txndb.sql.ddl import backfill
+from txndb.sql.ddl.index_data import backfill
 from txndb.storage.duck import DuckConnection
 
 TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"

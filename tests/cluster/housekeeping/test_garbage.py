@@ -23,7 +23,7 @@ ROWS = 40
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("txndb.sql.ddl.garbage.GARBAGE_CHUNK_KEYS", 10)
+    monkeypatch.setattr("txndb.sql.ddl.index_data.garbage.GARBAGE_CHUNK_KEYS", 10)
 
 
 def with_table(world: LeaseWorld) -> LeaseWorld:

@@ -10,8 +10,9 @@ from tests.support.sql.harness import Database, error_of, outcome, rows, run_asy
 from txndb.encoding.keys import KEY_MAX, TABLES
 from txndb.errors import TxndbError
 from txndb.sql.backup import template
-from txndb.sql.ddl import backfill, databases
-from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.index_data import backfill
+from txndb.sql.ddl.index_data.garbage import collect_garbage
+from txndb.sql.ddl.objects import databases
 
 
 async def _objects(db: Database) -> list[int]:

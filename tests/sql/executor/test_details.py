@@ -7,7 +7,7 @@ import pytest
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import RetryError
 from txndb.sql.ddl.dispatch import CASCADES_LISTED_MAX
-from txndb.sql.ddl.spans import key_text
+from txndb.sql.ddl.placement.spans import key_text
 from txndb.sql.executor.table import table_codec
 from txndb.sql.session.planning.source import Source
 

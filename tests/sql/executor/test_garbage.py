@@ -9,7 +9,7 @@ import pytest
 from tests.support.sql.harness import Database, run_async
 from txndb.encoding.keys import TABLES
 from txndb.releases.versions import Since
-from txndb.sql.ddl import garbage
+from txndb.sql.ddl.index_data import garbage
 from txndb.txn.coordinator import Transaction
 
 ROWS = 95

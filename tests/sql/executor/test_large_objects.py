@@ -9,7 +9,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.releases.versions import Since
 from txndb.sql.catalog.large_objects import LargeObjectStore
-from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.index_data.garbage import collect_garbage
 
 
 def test_creating_and_granting_a_large_object_changes_no_catalog_version() -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, new_session, rows, run_async
 from txndb.sql.parse import normalize
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
-from txndb.sql.session.services import SHAPES_TEXT_MAX
+from txndb.sql.session.shared.services import SHAPES_TEXT_MAX
 
 UNRESERVED = sorted(word.lower() for word in KEYWORDS - RESERVED - TYPE_OR_FUNCTION - {"SYSTEM_USER"})
 """SYSTEM_USER is a function, as in PostgreSQL 16."""

@@ -13,7 +13,7 @@ from tests.support.sql.harness import Database, error_of, outcome, rows, run_asy
 from txndb.memory.budget import MemoryKind
 from txndb.releases.versions import Since
 from txndb.sql.executor.references import cache, view
-from txndb.sql.session import reference_tables
+from txndb.sql.session.blocks import reference_tables
 
 REFERENCE = "TABLESPACE txndb_reference"
 SCHEMA = """

@@ -10,7 +10,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.ranges.lockitems import EXCLUSIVE
-from txndb.sql.ddl.garbage import collect_garbage, read_retired
+from txndb.sql.ddl.index_data.garbage import collect_garbage, read_retired
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writes.writer import read_index_values
 from txndb.sql.session.session import Session

@@ -8,7 +8,7 @@ import pytest
 import txndb
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
-from txndb.sql.ddl import centroids
+from txndb.sql.ddl.index_data import centroids
 from txndb.sql.executor.indexes.vector_index import quantize
 from txndb.sql.executor.operators import nearest_scan
 from txndb.sql.executor.table import TableCodec

@@ -13,7 +13,7 @@ from tests.support.fuzz.budget import seeds
 from txndb.client.placeholders import call_of, convert
 from txndb.shell.statements import copies_in, copies_out, spans
 from txndb.sql.parse import normalize, scan, tokenize
-from txndb.sql.session.redaction import fingerprint, for_log
+from txndb.sql.session.shared.redaction import fingerprint, for_log
 from txndb.text import lexical
 
 

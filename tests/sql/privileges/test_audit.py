@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, run_async
 from txndb.sql.catalog.virtual import VirtualTable
-from txndb.sql.session.redaction import for_log
-from txndb.sql.session.statement_stats import KINDS_MAX, Statements
+from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, run_async
 from txndb.errors import InternalError
-from txndb.sql.session.block_state import TRANSITIONS, BlockPhase, BlockState
+from txndb.sql.session.blocks.block_state import TRANSITIONS, BlockPhase, BlockState
 
 MANUAL = Path(__file__).parents[3] / "docs/architecture/sql.md"
 ERROR = "SELECT 1 / 0"

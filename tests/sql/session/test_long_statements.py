@@ -20,8 +20,8 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.tokens import check_length
 from txndb.sql.plan.physical import Plan
-from txndb.sql.session.services import PLANS_TEXT_MAX, Cache
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import PLANS_TEXT_MAX, Cache
 
 T = TypeVar("T")
 

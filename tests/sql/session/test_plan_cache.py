@@ -12,7 +12,7 @@ from txndb.sql.executor import table
 from txndb.sql.executor.operators import locking_scan
 from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.routines import runtime
-from txndb.sql.session.block import reading
+from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.planning import planner
 from txndb.sql.session.planning.source import Source
 

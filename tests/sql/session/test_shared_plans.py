@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.sql.harness import new_session, outcome, rows, run_async
-from txndb.sql.session import services
+from txndb.sql.session.shared import services
 from txndb.sql.types.core import INT2, INT4, TEXT
 
 SCHEMA = """CREATE TABLE t (id serial PRIMARY KEY, n bigint, s varchar(9), at timestamptz);

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import QueryCanceledError, RetryError, SqlError
-from txndb.sql.session import streaming
 from txndb.sql.session.api import Result
+from txndb.sql.session.running import streaming
 from txndb.sql.session.session import Session
 from txndb.txn.coordinator import Transaction
 from txndb.txn.reads.snapshots import SnapshotReads

@@ -19,7 +19,7 @@ from txndb.resources.limits import LOG_ROOM_BYTES_MIN
 from txndb.sql.catalog.columnar import CopiedTable, columnar_option, copied_table
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 
 REQUESTS_BEFORE_BUILD: Final = 2
 UNUSED_US: Final = 3600 * 1_000_000

@@ -40,7 +40,7 @@ from txndb.sql.catalog.columnar import (
     StageReport,
     Summaries,
 )
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.gather import gather
 
 if TYPE_CHECKING:

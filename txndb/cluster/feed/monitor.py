@@ -10,7 +10,7 @@ from txndb.cluster.feed.subscription_monitor import SubscriptionMonitor
 from txndb.cluster.role import NodeRole
 from txndb.errors import OutcomeUnknownError, UnavailableError
 from txndb.releases.versions import Since
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 
 CHECK_INTERVAL_US: Final = 10_000_000
 

@@ -46,7 +46,7 @@ from txndb.sql.backup.protected_timestamps import (
     read_protected_timestamps,
 )
 from txndb.sql.catalog.store import HOLDS
-from txndb.sql.ddl.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
+from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, RetiredSpan, read_retired
 from txndb.storage.engine import Reader
 
 PAUSE_S: Final = 0.05

@@ -2,8 +2,8 @@
 
 A range deletion raises the GC threshold of its whole range, so that a read of the past fails instead of finding no rows
 (S1). To spare the history of other tables, each leader first splits its ranges at the ends of the retired spans
-(`txndb.sql.ddl.garbage`), and deletes only whole ranges. These do not merge with others until the history in question
-would have expired anyway (`txndb.cluster.placement.merge_queue`).
+(`txndb.sql.ddl.index_data.garbage`), and deletes only whole ranges. These do not merge with others until the history in
+question would have expired anyway (`txndb.cluster.placement.merge_queue`).
 
 The statement's node asks all members to do this for the ranges that they lead. It repeats that until a round in which
 every range had a leader, and no leader found anything left to do.
@@ -25,8 +25,8 @@ from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_protections_in_force
-from txndb.sql.ddl.garbage import RetiredSpan, read_retired
-from txndb.sql.session.cluster import Purged
+from txndb.sql.ddl.index_data.garbage import RetiredSpan, read_retired
+from txndb.sql.session.shared.cluster import Purged
 
 SUBJECT: Final = "purge"
 ROUND_US: Final = 5_000_000

@@ -1,4 +1,4 @@
-"""Carries out SQL's cluster administration statements (`txndb.sql.session.cluster.ClusterControl`)."""
+"""Carries out SQL's cluster administration statements (`txndb.sql.session.shared.cluster.ClusterControl`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.sql.parse.ast.cluster import NodeAction
-from txndb.sql.session.cluster import RangeShape
+from txndb.sql.session.shared.cluster import RangeShape
 
 
 class Control:

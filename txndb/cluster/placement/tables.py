@@ -20,9 +20,9 @@ from txndb.sql.catalog.activity import StatementCounts, StatementKey
 from txndb.sql.catalog.descriptors import TableDesc, TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
-from txndb.sql.ddl.spans import key_text
-from txndb.sql.session.cluster import RangeShape
-from txndb.sql.session.services import SqlServices
+from txndb.sql.ddl.placement.spans import key_text
+from txndb.sql.session.shared.cluster import RangeShape
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 

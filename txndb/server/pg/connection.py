@@ -77,8 +77,8 @@ from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.function_calls import prepare_call
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
-from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts.routing import Route
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
 COPY_CHUNK_BYTES: Final = 64 * 1024

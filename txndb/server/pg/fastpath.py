@@ -3,12 +3,12 @@
 It applies to a simple Query, and to the sequence Bind, [Describe,] Execute, Sync. No session portal is created.
 
 An autocommit statement that accesses rows by key is submitted straight from the socket's read callback to a batch,
-which runs it together with other sessions' statements (`sql.session.batching`). The batch's completion callback sends
-the response. The statement's messages stay queued until then, so that the connection's task can still handle them if
-the batch declines the statement.
+which runs it together with other sessions' statements (`sql.session.shortcuts.batching`). The batch's completion
+callback sends the response. The statement's messages stay queued until then, so that the connection's task can still
+handle them if the batch declines the statement.
 
 A statement in a transaction block is answered in the socket's read callback too, if it need not wait
-(`sql.session.at_once`), or in the scheduler's callback if it waits only for its turn. Any other runs in the
+(`sql.session.shortcuts.at_once`), or in the scheduler's callback if it waits only for its turn. Any other runs in the
 connection's task, so that a cancel request or a timeout can interrupt it. The callbacks resume that task directly.
 """
 
@@ -26,8 +26,8 @@ from txndb.server.pg.stream import PgStream
 from txndb.sql.session.api import Result
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
-from txndb.sql.session.routing import Route
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts.routing import Route
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
 

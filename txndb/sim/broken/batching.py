@@ -8,10 +8,10 @@ from typing import Final
 from txndb.sim.broken.variants import Variant
 from txndb.sql.executor.by_key.access import Outcome
 from txndb.sql.executor.writes.entries import row_writes
-from txndb.sql.session.batching import batch
-from txndb.sql.session.batching.batch import ReadBatch, StatementBatch, WriteBatch
-from txndb.sql.session.batching.statement import BatchedStatement
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.shortcuts.batching import batch
+from txndb.sql.session.shortcuts.batching.batch import ReadBatch, StatementBatch, WriteBatch
+from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 
 _read = ReadBatch._execute
 _write = WriteBatch._execute

@@ -14,8 +14,8 @@ from txndb.cluster.catalogleases.users import Users
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.leases import CatalogLease
-from txndb.sql.session import reference_tables
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks import reference_tables
+from txndb.sql.session.blocks.block import Block
 from txndb.txn.coordinator import Transaction
 
 _reuse_existing_lease = Installer._reuse_existing_lease

@@ -12,8 +12,8 @@ from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.newer_facts import NewerFacts
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.index_data import backfill
 from txndb.sql.executor.constraints import foreign_keys
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
@@ -28,10 +28,10 @@ from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.replication import sorting
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.snapshot_isolation import HiddenIndexes
 from txndb.txn.api import Lock, ReadView, Txn, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.reads.transaction_snapshot import PinnedSnapshot

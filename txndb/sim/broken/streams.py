@@ -16,8 +16,8 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.slots import Slot, read_slot
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands import replication
-from txndb.sql.ddl import backfill
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.index_data import backfill
 from txndb.sql.executor.writes import transient_rows
 from txndb.sql.replication import slots, stream
 from txndb.sql.replication.feed import Window
@@ -25,9 +25,9 @@ from txndb.sql.replication.pgoutput import PgOutput, RelationWriter
 from txndb.sql.replication.plugin import Message
 from txndb.sql.replication.positions import commit_lsn, end_lsn
 from txndb.sql.replication.sorting import SortedChanges
-from txndb.sql.session.batching.batch import WriteBatch
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.modes import use_snapshot
+from txndb.sql.session.shortcuts.batching.batch import WriteBatch
 from txndb.sql.session.transactions import Transactions
 from txndb.storage.changes import Change
 from txndb.storage.recent_changes import IndexChanges

@@ -11,7 +11,7 @@ from txndb.cluster.catalogleases.shares import UserLease
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.footprint import LockFootprint

@@ -38,7 +38,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.temporary import temporary_schema_of
-from txndb.sql.ddl.database_versions import depends_on_versions
+from txndb.sql.ddl.objects.database_versions import depends_on_versions
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 

@@ -26,9 +26,9 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.catalog.renumber import holds_object_ids, renumbered
-from txndb.sql.ddl.backfill import rewrite_table
-from txndb.sql.ddl.collations import record_collation_versions
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.index_data.backfill import rewrite_table
+from txndb.sql.ddl.objects.collations import record_collation_versions
 from txndb.sql.executor.composites import of_elements
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.writes.writer import read_index_values

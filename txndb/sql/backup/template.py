@@ -1,9 +1,9 @@
 """Fills a new database from its template, for CREATE DATABASE.
 
 This is a restore whose source is a snapshot instead of a backup, and which runs in the statement's one transaction. The
-rows are written like the entries of a new index (`ddl.backfill`): a few as part of the commit, and more outside it,
-under ids that are marked as garbage until the commit. The template is only read, without locks, so it may be in use,
-and any number of copies can be made at once.
+rows are written like the entries of a new index (`ddl.index_data.backfill`): a few as part of the commit, and more
+outside it, under ids that are marked as garbage until the commit. The template is only read, without locks, so it may
+be in use, and any number of copies can be made at once.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from txndb.sql.catalog.descriptors import PUBLIC, DatabaseDesc, SequenceDesc, Ta
 from txndb.sql.catalog.renumber import renumbered
 from txndb.sql.catalog.store import sequence_key
 from txndb.sql.catalog.templates import TemplateSnapshot
-from txndb.sql.ddl.backfill import IndexWriter
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.index_data.backfill import IndexWriter
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.statistics.cache import StatisticsCache
 from txndb.sql.statistics.summary import Analyzed, Counted, TableSize

@@ -87,14 +87,14 @@ class SessionLocks(Protocol):
 
 
 class ClusterSessions(Protocol):
-    """The sessions of all nodes. See `session.registry`."""
+    """The sessions of all nodes. See `session.shared.registry`."""
 
     async def survey(self) -> ClusterActivity: ...
     async def signal(self, process_id: int, *, terminate: bool) -> bool: ...
 
 
 class ClusterStatements(Protocol):
-    """The statement statistics of all nodes. See `session.statement_stats`."""
+    """The statement statistics of all nodes. See `session.shared.statement_stats`."""
 
     async def reports(self) -> list[StatementReport]: ...
     async def reset(self, chosen: StatementFilter) -> None: ...
@@ -107,7 +107,7 @@ class StorageSizes(Protocol):
 
 
 class RoleSwitcher(Protocol):
-    """Temporarily changes a session's current user. See `session.identity.Identity`."""
+    """Temporarily changes a session's current user. See `session.configuration.identity.Identity`."""
 
     def acting_as(self, catalog: Catalog | None, role_id: int) -> AbstractContextManager[None]: ...
 
@@ -135,7 +135,7 @@ class EndsWithTransaction(Protocol):
 
 
 class RunningTransaction(Protocol):
-    """The transaction of the running statement. See `session.block.Block`."""
+    """The transaction of the running statement. See `session.blocks.block.Block`."""
 
     txn: Txn | None
     base: Catalog | None

@@ -22,7 +22,7 @@ from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.commands.jobs import require_jobs, require_writable
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.asof import as_of_wall_us
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session

@@ -11,7 +11,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.planner import check_described_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session

@@ -11,7 +11,7 @@ from txndb.sql.catalog.tablespaces import find_tablespace, tablespace_name
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 

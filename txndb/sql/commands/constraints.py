@@ -14,7 +14,7 @@ from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 

@@ -18,21 +18,21 @@ from txndb.sql.commands.index_queue import wait_for_other_index_builds
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
-from txndb.sql.ddl.indexes import tables_to_reindex
-from txndb.sql.ddl.spans import find_index, split_keys
+from txndb.sql.ddl.placement.spans import find_index, split_keys
+from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
-from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.blocks.migrations import lock_discarded_rows
 from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.migrations import lock_discarded_rows
+from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.redaction import for_log
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes
 from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 

@@ -50,11 +50,11 @@ from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule
 from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
 from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
-from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.settings import display_name
+from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import display_name
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL, runs_alone
 
 Handler = Callable[[Session, Any, Source, Sequence[Datum], Block | None], Coroutine[Any, Any, Result]]

@@ -34,14 +34,14 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.physical import ColumnarChoice, Plan, Root
 from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
-from txndb.sql.session.block import Block
-from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.redaction import for_log
-from txndb.sql.session.runner import inner_source, inner_statement
+from txndb.sql.session.running.execution import Destination, Execution
+from txndb.sql.session.running.runner import inner_source, inner_statement
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.statement_stats import TEXT_CHARS
 from txndb.sql.session.statement_kinds import PLANNED
-from txndb.sql.session.statement_stats import TEXT_CHARS
 from txndb.txn.tracing import STATEMENT, TRACED, Span, StatementTrace
 
 _COLUMN_OIDS: Final = {"text": TEXT_OID, "yaml": TEXT_OID, "json": 114, "xml": TEXT_OID}

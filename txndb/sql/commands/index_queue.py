@@ -22,7 +22,7 @@ from txndb.sql.catalog.store import descriptor_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import maybe_table
 from txndb.sql.parse import ast
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 

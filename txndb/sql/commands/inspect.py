@@ -18,7 +18,7 @@ from txndb.sql.inspection.inspector import Inspector, inspecting
 from txndb.sql.inspection.problems import Problem
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, text_columns
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session

@@ -14,8 +14,8 @@ from txndb.sql.jobs.records import JobRecord, JobType, Status, read_job, read_jo
 from txndb.sql.jobs.tables import JOB_COLUMNS, job_row
 from txndb.sql.parse.ast.jobs import ControlJob, ShowJobs
 from txndb.sql.session.api import ColumnInfo, Result
-from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import SqlType

@@ -31,7 +31,7 @@ from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Txn, scan_each

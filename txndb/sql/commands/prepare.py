@@ -17,15 +17,15 @@ from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.spill.sizes import value_bytes
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block, reading
-from txndb.sql.session.destinations import ToCursor
+from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.configuration.settings import AUTHORIZATION
 from txndb.sql.session.parameter_domains import checked_values
 from txndb.sql.session.planning.source import Source, typed_source
 from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.prepared import ConstrainedParameter, PreparedStatement, syntax_bytes
-from txndb.sql.session.runner import inner_source
+from txndb.sql.session.running.destinations import ToCursor
+from txndb.sql.session.running.runner import inner_source
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import AUTHORIZATION
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import ROW_TYPES
 

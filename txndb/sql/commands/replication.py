@@ -19,7 +19,7 @@ from txndb.sql.replication.commands import (
 )
 from txndb.sql.replication.positions import current_lsn
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
-from txndb.sql.session.block import WEAK_LEVELS
+from txndb.sql.session.blocks.block import WEAK_LEVELS
 from txndb.sql.session.modes import use_snapshot
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT4

@@ -26,7 +26,7 @@ from txndb.sql.jobs.schedules import (
 from txndb.sql.jobs.tables import SCHEDULE_COLUMNS, schedule_row, schedule_rows
 from txndb.sql.parse.ast.jobs import ControlSchedule, CreateSchedule, ShowSchedules
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval

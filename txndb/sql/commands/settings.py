@@ -20,21 +20,16 @@ from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, check_default_tablespace
 from txndb.sql.catalog.text_search import find_search_oid
 from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.acl.roles import must_manage
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.database_versions import following_mode
-from txndb.sql.ddl.databases import store_template
+from txndb.sql.ddl.objects.database_versions import following_mode
+from txndb.sql.ddl.objects.databases import store_template
 from txndb.sql.ddl.role_names import find_role, must_not_be_reserved
-from txndb.sql.ddl.roles import must_manage
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, text_columns
-from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block, reading
-from txndb.sql.session.ddl_context import ddl_context
-from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
-from txndb.sql.session.planning.source import Source
-from txndb.sql.session.session import Session
-from txndb.sql.session.settings import (
+from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.configuration.settings import (
     AUTHORIZATION,
     GUARDED,
     ROLE,
@@ -42,6 +37,11 @@ from txndb.sql.session.settings import (
     display_name,
     warn_if_misleading,
 )
+from txndb.sql.session.ddl_context import ddl_context
+from txndb.sql.session.monitoring.audit import audit_line
+from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
 from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_VERSIONS
 from txndb.sql.types.search.configurations import built_in_oid
 

@@ -10,10 +10,10 @@ from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.ddl.lookup import find_table
-from txndb.sql.ddl.spans import find_index, key_text
+from txndb.sql.ddl.placement.spans import find_index, key_text
 from txndb.sql.parse import ast
 from txndb.sql.session.api import INT8_OID, TEXT_OID, ColumnInfo, Result, text_columns
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import type_by_oid

@@ -10,7 +10,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.transactions import Transactions

@@ -15,16 +15,16 @@ from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.parameters import boolean
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.options import check_options
-from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.index_data.garbage import collect_garbage
 from txndb.sql.ddl.lookup import column_of, find_table, place_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.session.api import Result
-from txndb.sql.session.audit import audit_line
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.statistics.service import Reading, StatisticsService
 from txndb.sql.statistics.summary import Vacuumed
 

@@ -47,7 +47,7 @@ from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import (
+from txndb.sql.ddl.expressions.definitions import (
     define,
     define_argument_default,
     define_body,

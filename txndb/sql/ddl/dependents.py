@@ -32,10 +32,10 @@ from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.ddl.backfill import without_primary_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.foreign_keys import referring
-from txndb.sql.ddl.index_columns import drop_unused_columns
+from txndb.sql.ddl.index_data.backfill import without_primary_key
+from txndb.sql.ddl.index_data.index_columns import drop_unused_columns
+from txndb.sql.ddl.integrity.foreign_keys import referring
 from txndb.sql.ddl.partitioning.attach import without_child
 from txndb.sql.functions.extensions import EXTENSIONS
 

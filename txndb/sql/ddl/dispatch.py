@@ -14,47 +14,35 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl import (
-    collations,
-    databases,
-    domains,
-    drop,
-    extensions,
-    indexes,
-    owners,
-    privileges,
-    roles,
-    schemas,
-    sequences,
-    tablespaces,
-    text_search,
-    types,
-    views,
-)
-from txndb.sql.ddl.acl import grants, memberships, owned, policies
-from txndb.sql.ddl.aggregates import create_aggregate
-from txndb.sql.ddl.alter_views import alter_relation, alter_view
-from txndb.sql.ddl.backfill import check_entries_stay
-from txndb.sql.ddl.colocation import check_colocated_tables
+from txndb.sql.ddl import drop, owners, privileges, schemas
+from txndb.sql.ddl.acl import grants, memberships, owned, policies, roles
 from txndb.sql.ddl.compat import store_changes
-from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
-from txndb.sql.ddl.exclusions import create_table_with_exclusions
-from txndb.sql.ddl.extension_domains import create_extension_with_domains
+from txndb.sql.ddl.derived_types import domains
+from txndb.sql.ddl.derived_types.composites import alter_composite, create_composite, sync_composite_fields
+from txndb.sql.ddl.derived_types.extension_domains import create_extension_with_domains
+from txndb.sql.ddl.derived_types.range_types import create_range
+from txndb.sql.ddl.expressions.session_values import check_session_values
+from txndb.sql.ddl.functions.aggregates import create_aggregate
+from txndb.sql.ddl.functions.routines import alter_routine, create_routine, drop_routines
+from txndb.sql.ddl.functions.triggers import alter_trigger, create_trigger, drop_trigger
+from txndb.sql.ddl.index_data.backfill import check_entries_stay
+from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.newer_properties import check_newer_properties
-from txndb.sql.ddl.not_nulls import check_not_nulls
+from txndb.sql.ddl.objects import collations, databases, extensions, text_search, types
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
+from txndb.sql.ddl.placement import tablespaces
+from txndb.sql.ddl.placement.colocation import check_colocated_tables
+from txndb.sql.ddl.placement.reference_tables import check_reference_tables
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
-from txndb.sql.ddl.range_types import create_range
-from txndb.sql.ddl.recursion.clones import follow_parents
-from txndb.sql.ddl.reference_tables import check_reference_tables
+from txndb.sql.ddl.relations import indexes, sequences, views
+from txndb.sql.ddl.relations.alter_views import alter_relation, alter_view
+from txndb.sql.ddl.relations.exclusions import create_table_with_exclusions
+from txndb.sql.ddl.relations.recursion.clones import follow_parents
+from txndb.sql.ddl.relations.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.role_names import find_role
-from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
-from txndb.sql.ddl.session_values import check_session_values
-from txndb.sql.ddl.statistics import change_statistics, create_statistics
-from txndb.sql.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import (
     AlterRole,

@@ -23,19 +23,19 @@ from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.replacements import Truncation, record_replacement
 from txndb.sql.catalog.slots import delete_slot, lock_inactive_slot, read_slots
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.ddl.collations import own_collation
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.databases import PERMANENT_DATABASES
 from txndb.sql.ddl.dependents import describe, drop_objects
-from txndb.sql.ddl.extensions import find_extension
 from txndb.sql.ddl.lookup import find_table, maybe_table
+from txndb.sql.ddl.objects.collations import own_collation
+from txndb.sql.ddl.objects.databases import PERMANENT_DATABASES
+from txndb.sql.ddl.objects.extensions import find_extension
+from txndb.sql.ddl.objects.subscriptions import refuse_dropping_subscriptions
+from txndb.sql.ddl.objects.text_search import find_search_object, maybe_search_object
+from txndb.sql.ddl.objects.types import find_type_named, maybe_type
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
+from txndb.sql.ddl.placement.tablespaces import drop_tablespace
 from txndb.sql.ddl.privileges import must_own
-from txndb.sql.ddl.sequences import renew_sequence
-from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
-from txndb.sql.ddl.tablespaces import drop_tablespace
-from txndb.sql.ddl.text_search import find_search_object, maybe_search_object
-from txndb.sql.ddl.types import find_type_named, maybe_type
+from txndb.sql.ddl.relations.sequences import renew_sequence
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind

@@ -27,8 +27,8 @@ from txndb.sql.catalog.descriptors import (
     recorded,
 )
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
-from txndb.sql.ddl.colocation import named_group
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.placement.colocation import named_group
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.objects import BUCKET_COUNT
 from txndb.sql.system.builtin import type_facts

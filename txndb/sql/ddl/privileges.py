@@ -15,8 +15,8 @@ from txndb.sql.catalog.descriptors import MAINTAIN_ID, Descriptor, FunctionDesc,
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
-from txndb.sql.ddl.text_search import SEARCH_KINDS, maybe_search_object
-from txndb.sql.ddl.types import maybe_type
+from txndb.sql.ddl.objects.text_search import SEARCH_KINDS, maybe_search_object
+from txndb.sql.ddl.objects.types import maybe_type
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import USER_TYPES, type_owner

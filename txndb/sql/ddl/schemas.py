@@ -22,20 +22,24 @@ from txndb.sql.catalog.not_nulls import domain_not_null, not_null_column
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.tablespaces import find_tablespace
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.ddl.collations import own_collation, rename_collation
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.databases import rename_database
-from txndb.sql.ddl.extensions import comment_extension, move_extension
-from txndb.sql.ddl.large_objects import comment_large_object, hand_over_large_object, lock_large_object
+from txndb.sql.ddl.integrity.not_nulls import with_not_null_changed
 from txndb.sql.ddl.lookup import column_of
-from txndb.sql.ddl.not_nulls import with_not_null_changed
+from txndb.sql.ddl.objects.collations import own_collation, rename_collation
+from txndb.sql.ddl.objects.databases import rename_database
+from txndb.sql.ddl.objects.extensions import comment_extension, move_extension
+from txndb.sql.ddl.objects.large_objects import (
+    comment_large_object,
+    hand_over_large_object,
+    lock_large_object,
+)
+from txndb.sql.ddl.objects.subscriptions import find_subscription, rename_subscription
+from txndb.sql.ddl.objects.text_search import SEARCH_KINDS, find_search_object, rename_search_object
+from txndb.sql.ddl.objects.types import find_type_named
 from txndb.sql.ddl.owners import hand_over
+from txndb.sql.ddl.placement.tablespaces import rename_tablespace
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
 from txndb.sql.ddl.role_names import find_role
-from txndb.sql.ddl.subscriptions import find_subscription, rename_subscription
-from txndb.sql.ddl.tablespaces import rename_tablespace
-from txndb.sql.ddl.text_search import SEARCH_KINDS, find_search_object, rename_search_object
-from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 

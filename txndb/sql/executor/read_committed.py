@@ -47,7 +47,8 @@ SEEN_ROW_BYTES: Final = 150
 
 
 class RestartStatementError(Exception):
-    """A chosen row had changed before it was locked. `session.execution` undoes the statement and runs it again."""
+    """A chosen row had changed before it was locked. `session.running.execution` undoes the statement and runs it
+    again."""
 
 
 class _Choice:

@@ -11,8 +11,8 @@ from txndb.sql.binder.query.inheritance import partition_condition
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, column_type
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of, visible_columns
 from txndb.sql.catalog.key_versions import has_outdated_keys
-from txndb.sql.ddl.definitions import is_mutable, syntax_of, value_binder
-from txndb.sql.ddl.index_columns import row_codegen
+from txndb.sql.ddl.expressions.definitions import is_mutable, syntax_of, value_binder
+from txndb.sql.ddl.index_data.index_columns import row_codegen
 from txndb.sql.executor.codegen import Batch, Row, Rows, batch_assign
 from txndb.sql.executor.constraints.foreign_keys import Reference, uncovered_rows
 from txndb.sql.inspection.target import Check, Subject, Target

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from txndb.sql.binder.modify.dml import guarded_by_predicates
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.backfill import deferrable_keys
-from txndb.sql.ddl.definitions import row_binder, syntax_of
-from txndb.sql.ddl.index_columns import row_codegen
-from txndb.sql.ddl.session_values import uses_session_values
+from txndb.sql.ddl.expressions.definitions import row_binder, syntax_of
+from txndb.sql.ddl.expressions.session_values import uses_session_values
+from txndb.sql.ddl.index_data.backfill import deferrable_keys
+from txndb.sql.ddl.index_data.index_columns import row_codegen
 from txndb.sql.executor.codegen import Batch, Row, Rows, batch_assign
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.spill.sizes import rows_bytes

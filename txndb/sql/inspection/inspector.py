@@ -20,7 +20,7 @@ from txndb.sql.inspection.constraints import constraint_checks
 from txndb.sql.inspection.indexes import IndexCheck, reindex_statement
 from txndb.sql.inspection.problems import Problem, Problems
 from txndb.sql.inspection.target import Check, Target
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.snapshots.access import qualified_name
 

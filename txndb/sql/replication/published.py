@@ -26,7 +26,7 @@ from txndb.sql.catalog.publications import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
-from txndb.sql.ddl.definitions import value_binder
+from txndb.sql.ddl.expressions.definitions import value_binder
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.types.context import EvalContext
 

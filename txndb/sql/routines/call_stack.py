@@ -45,13 +45,13 @@ from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import PlannedStatement, converter
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
-from txndb.sql.session.execution import Execution
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.settings import AUTHORIZATION, ROLE
 from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.running.execution import Execution
 from txndb.sql.session.session import Session
-from txndb.sql.session.settings import AUTHORIZATION, ROLE
 from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType

@@ -36,7 +36,7 @@ from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import TRIGGER, VOID

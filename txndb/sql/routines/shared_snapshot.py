@@ -13,8 +13,8 @@ from txndb.sql.catalog.newer_facts import combined
 from txndb.sql.catalog.older_snapshots import facts_of_changed_tables, for_queries_at
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.read_committed import StatementView
-from txndb.sql.session.block import Block
-from txndb.sql.session.migrations import altered_tables
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.migrations import altered_tables
 from txndb.txn.api import ReadView
 
 

@@ -31,14 +31,14 @@ from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
-from txndb.sql.session.block import REPEATABLE_READ, WEAK_LEVELS, Block, reading
-from txndb.sql.session.identity import Identity
+from txndb.sql.session.blocks.block import REPEATABLE_READ, WEAK_LEVELS, Block, reading
+from txndb.sql.session.configuration.identity import Identity
+from txndb.sql.session.configuration.search_path import SearchPath
+from txndb.sql.session.configuration.settings import Settings
+from txndb.sql.session.configuration.timeouts import Timeouts
 from txndb.sql.session.notices import Notices
 from txndb.sql.session.notifications import Inbox
-from txndb.sql.session.search_path import SearchPath
-from txndb.sql.session.services import SqlServices
-from txndb.sql.session.settings import Settings
-from txndb.sql.session.timeouts import Timeouts
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import Semantics
 from txndb.sql.types.core import SqlType

@@ -8,8 +8,8 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
-from txndb.sql.session.block import Block
-from txndb.sql.session.execution import Execution
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.running.execution import Execution
 from txndb.sql.session.session import Session
 
 

@@ -32,9 +32,9 @@ from txndb.errors import (
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.api import Notice
+from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
-from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.match_time import WORKER
 

@@ -15,7 +15,7 @@ from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.context import StatementState
 from txndb.sql.executor.executable import Executable
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
 
 T = TypeVar("T")

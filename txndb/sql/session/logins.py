@@ -8,8 +8,8 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.verifiers import Verifier
 from txndb.sql.catalog.readset import SHARED_OBJECTS
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.session.block import reading
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.blocks.block import reading
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 

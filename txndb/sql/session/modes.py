@@ -16,7 +16,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.parse import ast
-from txndb.sql.session.block import WEAK_LEVELS, Block
+from txndb.sql.session.blocks.block import WEAK_LEVELS, Block
 from txndb.sql.session.parameters import TRANSACTION_PARAMETERS
 from txndb.sql.session.planning.asof import as_of_timestamp
 from txndb.sql.session.transactions import Transactions

@@ -14,7 +14,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.parse import ast
 from txndb.sql.parse.deparse import deparse
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import typed_source
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session

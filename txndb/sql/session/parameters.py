@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.tablespaces import check_default_tablespace
-from txndb.sql.session.settings import Settings, warn_if_misleading
+from txndb.sql.session.configuration.settings import Settings, warn_if_misleading
 from txndb.sql.session.transactions import Transactions
 
 TRANSACTION_PARAMETERS: Final = {

@@ -9,10 +9,10 @@ from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag
-from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.keyed import may_run_by_key
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.running.execution import Destination, Execution
 from txndb.sql.session.session import Session
 
 Parameters = Sequence[Sequence[Datum]]

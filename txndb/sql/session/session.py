@@ -38,13 +38,12 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Result
-from txndb.sql.session.at_once import AtOnce
-from txndb.sql.session.backend_status import BackendStatus
-from txndb.sql.session.batching.submitter import Submitter
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.settings import MESSAGE_LEVELS
+from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.guard import Guard
+from txndb.sql.session.monitoring.backend_status import BackendStatus
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, check_same_columns, columns_of, single_statement
 from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source, prepared_source
@@ -57,14 +56,15 @@ from txndb.sql.session.queries.prepared import (
     PreparedStatements,
     declared_domains,
 )
-from txndb.sql.session.routing import Route, Router
-from txndb.sql.session.runner import QueryRunner, inner_source, inner_statement
-from txndb.sql.session.services import SYNTAX_TEXT_MAX
-from txndb.sql.session.settings import MESSAGE_LEVELS
+from txndb.sql.session.running.destinations import ToResult
+from txndb.sql.session.running.runner import QueryRunner, inner_source, inner_statement
+from txndb.sql.session.running.streaming import StoredResult
+from txndb.sql.session.shared.services import SYNTAX_TEXT_MAX
+from txndb.sql.session.shortcuts.at_once import AtOnce
+from txndb.sql.session.shortcuts.batching.submitter import Submitter
+from txndb.sql.session.shortcuts.routing import Route, Router
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
-from txndb.sql.session.streaming import StoredResult
 from txndb.sql.session.temporary import TemporaryTables
-from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import UNKNOWN, USER_TYPES, type_by_oid
 

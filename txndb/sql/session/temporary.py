@@ -20,8 +20,8 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.session.block import Block
-from txndb.sql.session.services import SqlServices, is_process_of
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.shared.services import SqlServices, is_process_of
 
 OnCommit = Literal["DROP", "DELETE ROWS"]
 RunIn = Callable[[str, Block | None], Awaitable[object]]

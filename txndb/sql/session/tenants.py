@@ -12,8 +12,8 @@ from txndb.resources.scheduler import Share
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session.configuration.settings import TENANT_SETTINGS
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.settings import TENANT_SETTINGS
 
 
 def assign_tenant(context: SessionContext, catalog: Catalog) -> None:

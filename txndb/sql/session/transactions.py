@@ -30,10 +30,10 @@ from txndb.errors import (
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
-from txndb.sql.session.block import WEAK_LEVELS, Block, SavepointMark
+from txndb.sql.session.blocks.block import WEAK_LEVELS, Block, SavepointMark
+from txndb.sql.session.configuration.timeouts import RetryDeadline
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
-from txndb.sql.session.timeouts import RetryDeadline
 from txndb.sql.session.undo import StatementMark
 
 T = TypeVar("T")

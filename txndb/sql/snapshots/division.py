@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from txndb.encoding.keys import bucket_prefixes, group_prefix
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.session.cluster import RangePlace
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.cluster import RangePlace
+from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import ReadView
 
 SAMPLE_ROWS: Final = 256

@@ -31,7 +31,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.executor.table import Row
 from txndb.sql.functions.definition import NOT_IN_POSTGRES, CatalogFunction, Generic
 from txndb.sql.functions.lookup import missing
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.snapshots.access import qualified_name, readable_table
 from txndb.sql.snapshots.division import Divider, Partition, conditions_of
 from txndb.sql.types import parse_text

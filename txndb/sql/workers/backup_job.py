@@ -33,9 +33,9 @@ from txndb.sql.catalog.store import load_catalog
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
 from txndb.sql.jobs.schedules import read_schedule
-from txndb.sql.session.block import reading
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.blocks.block import reading
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.workers.job_runner import (
     LocationDetails,
     has_jobs,

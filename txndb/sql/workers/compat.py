@@ -7,9 +7,9 @@ from typing import Protocol
 from txndb.sql.backup.restore import Restore, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.backfill import IndexWriter
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.session.block import Block
+from txndb.sql.ddl.index_data.backfill import IndexWriter
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.txn.gather import gather

@@ -1,5 +1,5 @@
-"""The session's side of CREATE INDEX CONCURRENTLY: it runs each step of the build (`ddl.concurrent_index`) in a
-transaction of its own.
+"""The session's side of CREATE INDEX CONCURRENTLY: it runs each step of the build (`ddl.index_data.concurrent_index`)
+in a transaction of its own.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.sql.catalog.activity import IndexProgress
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.ddl.concurrent_index import IndexBackfill
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.index_data.concurrent_index import IndexBackfill
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.jobs.claims import Claim
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 

@@ -50,8 +50,8 @@ from txndb.sql.jobs.records import (
     set_status,
     state_key,
 )
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 

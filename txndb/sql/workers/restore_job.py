@@ -26,11 +26,11 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TablespaceDes
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.recursion.clones import follow_parents
+from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
 from txndb.sql.parse.ast.backups import BackupStatement
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.types.representations import NAME_BYTES_MAX

@@ -6,7 +6,7 @@ import msgspec
 
 from txndb.sql.jobs.records import JobType, Status, read_job
 from txndb.sql.jobs.schedules import put_schedule, read_schedule
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.workers.backup_job import BackupDetails
 from txndb.sql.workers.job_runner import new_record, store_job
 from txndb.txn.api import Txn

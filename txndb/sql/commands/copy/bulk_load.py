@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.ddl.backfill import IndexWriter, NewEntries
+from txndb.sql.ddl.index_data.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writes.writer import has_after_checks, txn_of, unique_violation
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.txn.api import KV, Txn
 
 

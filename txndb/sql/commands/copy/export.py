@@ -20,12 +20,12 @@ from txndb.sql.executor.writes.writer import in_turns
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.session.api import Result, RowStream
-from txndb.sql.session.block import Block, reading
-from txndb.sql.session.destinations import ToResult
-from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.destinations import ToResult
+from txndb.sql.session.running.execution import Destination, Execution
+from txndb.sql.session.running.streaming import StoredResult
 from txndb.sql.session.session import Session
-from txndb.sql.session.streaming import StoredResult
 
 
 async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:

@@ -33,11 +33,11 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import InsertPlan
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
-from txndb.sql.session.execution import Execution
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.execution import Execution
 from txndb.sql.session.session import Session
-from txndb.sql.session.timeouts import Bound
 
 BATCH_ROWS = 1000
 BATCH_INPUT_BYTES = 2 * 1024 * 1024

@@ -29,7 +29,7 @@ from txndb.sql.commands.subscriptions.options import (
 )
 from txndb.sql.commands.subscriptions.sequences import refresh_sequences, warn_about_sequences
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.subscriptions import check_subscription_name_free, find_subscription
+from txndb.sql.ddl.objects.subscriptions import check_subscription_name_free, find_subscription
 from txndb.sql.parse.ast.replication import (
     AlterSubscription,
     CreateSubscription,
@@ -37,7 +37,7 @@ from txndb.sql.parse.ast.replication import (
     SubscriptionAction,
 )
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError

@@ -1,1 +1,1 @@
-"""Statements that change privileges and row-level security policies."""
+"""Statements that change roles, privileges and row-level security policies."""

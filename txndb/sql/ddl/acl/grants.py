@@ -42,10 +42,10 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.large_objects import LargeObjectStore
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.large_objects import lock_large_object
+from txndb.sql.ddl.functions.routines import find_routine
+from txndb.sql.ddl.objects.large_objects import lock_large_object
 from txndb.sql.ddl.owners import store_acls
 from txndb.sql.ddl.role_names import find_role, grantee_id
-from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege

@@ -29,10 +29,10 @@ from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.acl.memberships import revoke_granted_by
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
-from txndb.sql.ddl.large_objects import hand_over_large_object
+from txndb.sql.ddl.objects.large_objects import hand_over_large_object
+from txndb.sql.ddl.objects.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.role_names import find_role
-from txndb.sql.ddl.subscriptions import refuse_dropping_subscriptions
 from txndb.sql.parse.ast.acl import ChangeOwned
 
 

@@ -8,7 +8,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import PUBLIC, PolicyDesc, TableDesc
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import define_policy, unlocated
+from txndb.sql.ddl.expressions.definitions import define_policy, unlocated
 from txndb.sql.ddl.role_names import grantee_id
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.parse.ast.acl import Policy

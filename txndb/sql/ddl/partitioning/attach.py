@@ -23,11 +23,11 @@ from txndb.sql.catalog.inheritance import (
 from txndb.sql.catalog.not_nulls import parents_with_not_null, passes_on_not_null, with_stored_not_nulls
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import row_binder
-from txndb.sql.ddl.foreign_keys import referring, test_rows
-from txndb.sql.ddl.index_columns import row_codegen
+from txndb.sql.ddl.expressions.definitions import row_binder
+from txndb.sql.ddl.index_data.backfill import each_row
+from txndb.sql.ddl.index_data.index_columns import row_codegen
+from txndb.sql.ddl.integrity.foreign_keys import referring, test_rows
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.partitioning.keys import bound_of
 from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_inherited_checks

@@ -25,8 +25,8 @@ from txndb.sql.catalog.partition_bounds import bounds_of, datum_of
 from txndb.sql.catalog.renumber import holds_object_names
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import bind_index_expression, define_over
-from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
+from txndb.sql.ddl.expressions.definitions import bind_index_expression, define_over
+from txndb.sql.ddl.integrity.foreign_keys import SYSTEM_COLUMNS
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.partitions import ForValues, PartitionBy

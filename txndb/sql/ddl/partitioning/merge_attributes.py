@@ -13,7 +13,7 @@ from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, NotNullDesc, Ta
 from txndb.sql.catalog.inheritance import inheritable_checks, visible_columns
 from txndb.sql.catalog.not_nulls import passes_on_not_null
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
+from txndb.sql.ddl.expressions.definitions import define_check, draft_of, syntax_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import transform_tree
 

@@ -12,7 +12,7 @@ from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import PublishedTable, SchemaDesc, TableDesc, is_unlogged
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.definitions import define_row_filter, is_mutable, row_binder
+from txndb.sql.ddl.expressions.definitions import define_row_filter, is_mutable, row_binder
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.replication import PublicationObject, PublicationSchema, PublicationTable

@@ -5,7 +5,7 @@
 | `plans` | recognizes such a statement, and compiles its function from the parts of its ordinary operators |
 | `rows`, `writes` | the functions that find rows, and those that insert, update and delete them |
 | `access` | the interface through which these functions get stored values |
-| `run` | runs a function in a transaction or snapshot; `session.batching` does so for a batch |
+| `run` | runs a function in a transaction or snapshot; `session.shortcuts.batching` does so for a batch |
 
 A function returns its rows and writes, and has no effect but the locks that it asks for. If a value needs a request,
 the function is abandoned, and called again when the value has arrived. It handles only success: the general executor

@@ -18,7 +18,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.store import SYSTEM
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key

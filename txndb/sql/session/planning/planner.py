@@ -26,11 +26,11 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo, column_infos
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.services import PLAN_TEXT_LIGHT
+from txndb.sql.session.shared.services import PLAN_TEXT_LIGHT
 from txndb.sql.types.core import names_objects, type_by_oid
 
 

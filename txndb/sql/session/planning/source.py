@@ -33,7 +33,7 @@ from txndb.sql.parse.shapes import Literal
 from txndb.sql.parse.shortcuts import parse_shortcut
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
-from txndb.sql.session.services import SqlServices
+from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import INT2, INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
 

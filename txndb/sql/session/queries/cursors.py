@@ -34,7 +34,7 @@ from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement

@@ -24,7 +24,7 @@ from txndb.sql.executor.spill.accounts import PART_ROWS, LastingAccount
 from txndb.sql.executor.spill.sizes import rows_bytes, value_bytes
 from txndb.sql.executor.spill.stores import RowStore, as_list
 from txndb.sql.session.api import ColumnInfo, Result
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.queries.cursors import CURSOR_BYTES, Cursor
 from txndb.sql.session.queries.prepared import PreparedStatement
 

@@ -30,7 +30,7 @@ from txndb.errors import (
 )
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.publications import publications_of
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.connection import PublisherError
 from txndb.sql.subscriptions.pgoutput import Relation, RowChange, Truncate, parse_message

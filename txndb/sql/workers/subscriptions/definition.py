@@ -14,7 +14,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import SubscriptionDesc
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.jobs.records import JobType, Status, end_job, read_active, revoke_claim
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.conninfo import Conninfo

@@ -10,7 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.session import Session
 
 

@@ -24,7 +24,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.modify_table import WRITTEN_ROWS_MAX
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import Relation

@@ -9,11 +9,11 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.collations import record_collation_versions
 from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.objects.collations import record_collation_versions
 from txndb.sql.executor.table import table_codec
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.txn.api import ReadView
 
 

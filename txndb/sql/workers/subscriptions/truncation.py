@@ -14,7 +14,7 @@ from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.triggers import Triggers
-from txndb.sql.session.block import Block
+from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 from txndb.sql.workers.subscriptions.ownership import as_owner, run_deferred_as_owners

@@ -24,8 +24,8 @@ from txndb.sql.executor.routine_runtime import routines_of, watching_writes, wri
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writes.writer import CHANGED_AT_ONCE, PREFETCHED_ROWS_MAX, txn_of
 from txndb.sql.jobs.records import TEXT_CHARS_MAX
-from txndb.sql.session.block import Block
-from txndb.sql.session.execution import Execution
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.running.execution import Execution
 from txndb.sql.session.session import Session
 from txndb.sql.subscriptions.pgoutput import UNCHANGED, RowChange
 from txndb.sql.subscriptions.state import Skips

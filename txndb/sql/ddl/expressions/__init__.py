@@ -1,0 +1,1 @@
+"""Stores the expressions and queries in DDL, and checks what they may contain."""

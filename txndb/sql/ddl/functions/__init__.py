@@ -1,0 +1,1 @@
+"""DDL for functions, procedures, aggregates and triggers."""

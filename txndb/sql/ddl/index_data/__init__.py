@@ -1,0 +1,1 @@
+"""Computes, fills and removes the entries of indexes."""

@@ -1,0 +1,1 @@
+"""DDL that decides where a table's rows are stored."""

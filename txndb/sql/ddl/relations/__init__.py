@@ -1,0 +1,1 @@
+"""CREATE and ALTER of tables, indexes, views and sequences."""

@@ -1,0 +1,201 @@
+"""After each DDL statement, partitions get clones of their parent's indexes, foreign keys and row triggers.
+
+The statements that create, alter and drop those objects therefore need not know about partitions. A clone stores the id
+of its original in `parent_id`, and can only be changed by changing the original.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
+from txndb.sql.catalog.inheritance import children_of, hierarchy_of, positions_in, table_of, visible_columns
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.expressions.definitions import define_when
+from txndb.sql.ddl.functions.triggers import with_trigger
+from txndb.sql.ddl.integrity.foreign_keys import test_rows
+from txndb.sql.ddl.lookup import column_of
+from txndb.sql.ddl.relations.create import constraint_name
+from txndb.sql.ddl.relations.recursion.indexes import clone_indexes, register_partitioned_indexes
+from txndb.sql.parse import ast
+
+
+async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
+    """Bring partitions' indexes, foreign keys and triggers in line with the parent tables changed since `before`.
+
+    Indexes are cloned first, because foreign keys need them.
+    """
+    only = isinstance(node, ast.AlterTable | ast.CreateIndex) and node.table.only
+    old = before.descriptors
+    for table in _changed(c, before):
+        was = old.get(table.id)
+        if isinstance(was, TableDesc) and was.bound and table.bound:
+            _check_clones_remain(table_of(c.catalog, table.parent_ids[0]), was, table)
+    for parent in _partitioned(c, before):
+        register_partitioned_indexes(
+            c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name
+        )
+        for child in children_of(c.catalog, parent):
+            new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
+            await clone_indexes(c, c.current(parent), c.current(child), new=new, cascade=cascade)
+    for parent in _partitioned(c, before):
+        for child in children_of(c.catalog, parent):
+            await _clone_foreign_keys(c, parent, c.current(child))
+            await _clone_triggers(c, parent, c.current(child))
+            _share_identities(c, old.get(parent.id), parent, c.current(child))
+    for parent in _partitioned(c, before):
+        referenced = bool(c.catalog.referencing(parent.id)) or parent.ancestor_is_referenced
+        for child in children_of(c.catalog, parent):
+            _put(c, replace(child, ancestor_is_referenced=referenced))
+    for table in _changed(c, before):
+        _check_hierarchy(table)
+
+
+def _put(c: DdlContext, table: TableDesc) -> None:
+    if table != c.current(table):
+        c.apply([table])
+
+
+def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
+    return [new for _, new in c.catalog.changes_since(before) if isinstance(new, TableDesc)]
+
+
+def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
+    """Yield the current descriptors of the changed partitioned tables and their partitioned descendants,
+    parents first.
+    """
+    for top in _changed(c, before):
+        if top.strategy:
+            yield from (c.current(one) for one in hierarchy_of(c.catalog, top) if one.strategy)
+
+
+def _check_hierarchy(table: TableDesc) -> None:
+    if table.strategy and any(check.no_inherit for check in table.checks):
+        raise sql_error(
+            SqlState.INVALID_TABLE_DEFINITION,
+            f'cannot add NO INHERIT constraint to partitioned table "{table.name}"',
+        )
+    if (table.strategy or table.parent_ids) and any(
+        t.for_each_row and (t.old_table or t.new_table) for t in table.triggers
+    ):
+        raise FeatureNotSupportedError(
+            "row triggers of partitioned tables and of children cannot have transition tables"
+        )
+
+
+def _check_clones_remain(parent: TableDesc, was: TableDesc, now: TableDesc) -> None:
+    originals = {one.stable_id if isinstance(one, IndexDesc) else one.id for one in _parts(parent)}
+    copies = {one.parent_id: one for one in _parts(now)}
+    for one in _parts(was):
+        if not one.parent_id or one.parent_id not in originals:
+            continue
+        copy = copies.get(one.parent_id)
+        message = f'"{one.name}" of partition "{now.name}" can only be changed on its parent "{parent.name}"'
+        if copy is None:
+            constraint = isinstance(one, ForeignKeyDesc) or (isinstance(one, IndexDesc) and one.constraint)
+            raise sql_error(
+                SqlState.INVALID_TABLE_DEFINITION if constraint else SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+                message,
+            )
+        if getattr(copy, "enforced", True) != getattr(one, "enforced", True):
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+        if copy.deferral != one.deferral or (isinstance(one, TriggerDesc) and copy.name != one.name):
+            raise FeatureNotSupportedError(message)
+
+
+def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
+    return [*table.named_indexes, *table.foreign_keys, *table.triggers]
+
+
+async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    known = {0, *(key.id for key in parent.foreign_keys)}
+    _put(c, replace(child, foreign_keys=tuple(key for key in child.foreign_keys if key.parent_id in known)))
+    for key in parent.foreign_keys:
+        child = c.current(child)
+        wanted = replace(
+            key,
+            columns=positions_in(child, parent, key.columns),
+            delete_columns=positions_in(child, parent, key.delete_columns),
+            comment="",
+            parent_id=0,
+        )
+        found = [one for one in child.foreign_keys if one.parent_id == key.id]
+        found += [
+            one
+            for one in child.foreign_keys
+            if replace(one, id=key.id, name=key.name, comment="", valid=one.valid and key.valid) == wanted
+        ]
+        if found:
+            valid = key.enforced and (key.valid or found[0].valid)
+            changes = {
+                "parent_id": key.id,
+                "deferral": key.deferral,
+                "enforced": key.enforced,
+                "valid": valid,
+            }
+            _put(c, child.with_constraint(found[0].name, **changes))
+            if valid and not found[0].valid:
+                await test_rows(c, c.current(child), replace(found[0], enforced=True))
+        else:
+            await _add_foreign_key(c, child, replace(wanted, id=await c.new_ids(1), parent_id=key.id))
+
+
+async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
+    if key.name in table.constraint_names:
+        parts = [table.name, *(table.column_at(position).name for position in key.columns)]
+        key = replace(key, name=constraint_name(table, None, parts, "fkey"))
+    c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
+    if key.valid:
+        await test_rows(c, c.current(table), key)
+
+
+def _share_identities(c: DdlContext, earlier: Descriptor | None, parent: TableDesc, child: TableDesc) -> None:
+    """Make a partition's columns follow the identity columns of its parent, whose earlier descriptor is given.
+
+    They begin to do so when the partition or the identity is new, and only since PostgreSQL 17.
+    """
+    had_child = isinstance(earlier, TableDesc) and child.id in earlier.child_ids
+    known = (
+        {column.sequence_id for column in earlier.columns if column.identity}
+        if isinstance(earlier, TableDesc) and had_child
+        else set()
+    )
+    for name, column in visible_columns(parent).items():
+        own = column_of(child, name)
+        begins = (
+            column.identity and column.sequence_id not in known and c.info.postgres.partitions_share_identity
+        )
+        if own.has_parent_identity or (begins and own.not_null and own.default is None):
+            sequence_id = column.sequence_id if column.identity else 0
+            child = child.with_column(replace(own, identity=column.identity, sequence_id=sequence_id))
+    _put(c, child)
+
+
+async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    """Clone the parent's row triggers to a partition. Each clone keeps its own enabled state."""
+    copies = {trigger.parent_id: trigger for trigger in child.triggers}
+    child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
+    for trigger in parent.triggers:
+        if trigger.for_each_row:
+            old = copies.get(trigger.id) or replace(trigger, id=await c.new_ids(1), comment="")
+            made = replace(
+                trigger,
+                id=old.id,
+                parent_id=trigger.id,
+                columns=positions_in(child, parent, trigger.columns),
+                when=trigger.when
+                and define_when(c.statement(), child, restore(c.catalog, trigger.when, parent)),
+                state=old.state,
+                comment=old.comment,
+            )
+            if old.when and made.when and old.when.tree == made.when.tree and trigger.id in copies:
+                made = replace(made, when=old.when)
+            child = with_trigger(child, made)
+    _put(c, child)

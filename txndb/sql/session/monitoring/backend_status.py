@@ -1,0 +1,251 @@
+"""The status of a session as other sessions see it (`registry.RegisteredSession`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
+from typing import Final
+
+from txndb.errors import SessionTimeoutError, TxndbError
+from txndb.errors.sqlstate import SqlState
+from txndb.memory.budget import MemoryKind
+from txndb.memory.shortage import SCRATCH, Owner, Readiness
+from txndb.resources.scheduler import Tenant
+from txndb.sql.catalog.activity import SessionState
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.session.api import Notice
+from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.settings import MESSAGE_LEVELS
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.monitoring.wait_notices import NOTICE_AFTER_US
+from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.registry import PatientWait, PendingWait
+from txndb.sql.session.tenants import assign_tenant
+from txndb.sql.session.transactions import Transactions
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+QUERY_CHARS: Final = 1023
+_CONTENTS: Final[dict[str, str]] = {
+    MemoryKind.RESULT: "cursors and results",
+    MemoryKind.QUERY: "open queries",
+    MemoryKind.VALUE: "large values",
+    MemoryKind.WRITE_BUFFER: "uncommitted writes",
+    MemoryKind.DEFINITIONS: "temporary objects and uncommitted DDL",
+}
+"""What a client is told about the kinds of memory whose names do not explain themselves."""
+
+
+class BackendStatus:
+    """A session's entry in the registry, which exists for the session's lifetime."""
+
+    def __init__(self, transactions: Transactions, guard: Guard) -> None:
+        self._transactions = transactions
+        self._guard = guard
+        self._context = transactions.context
+        self._opened_us = self._context.services.wall_us()
+        self.query = ""
+        """The text of the latest query."""
+        self._redact = lru_cache(maxsize=1)(for_log)
+        self._context.info.query = lambda: self.query
+        self.on_end: Callable[[TxndbError], None] | None = None
+        """Called to notify the connection that this session has been terminated, and why."""
+        self.send_notice: Callable[[Notice], None] | None = None
+        """Sends a notice to the client at once. Only a session with a connection has this."""
+        self.is_walsender = False
+        self.slot_snapshots: dict[str, int] = {}
+        """The snapshot that CREATE_REPLICATION_SLOT has exported, until the next replication command."""
+        self._explained_us = 0
+        """The start of the last statement that got a notice about its wait."""
+        self._survived_bytes: dict[bool, int] = {}
+        """What the session still held after a shortage of scratch space (True) or memory had failed its statement."""
+
+    @property
+    def process_id(self) -> int:
+        """The backend process id."""
+        return self._context.info.backend_pid
+
+    @property
+    def role_id(self) -> int:
+        """The id of the login role."""
+        return self._context.identity.login.id
+
+    @property
+    def tenant(self) -> Tenant:
+        return self._context.flow.tenant
+
+    def update_tenant(self, catalog: Catalog) -> None:
+        """Update the session's share and limits in admission control from a new version of the catalog."""
+        assign_tenant(self._context, catalog)
+
+    def _open_block(self) -> Block | None:
+        block = self._transactions.latest
+        return block if block is not None and (block.lease or block is self._transactions.current) else None
+
+    def state(self) -> SessionState:
+        """Report the session's current activity."""
+        info = self._context.info
+        guard = self._guard
+        block = self._open_block()
+        if guard.runs or (block is not None and not block.explicit):
+            state = "active"
+        elif block is None:
+            state = "idle"
+        elif block.state.has_failed:
+            state = "idle in transaction (aborted)"
+        else:
+            state = "idle in transaction"
+        report = SessionState(
+            process_id=info.backend_pid,
+            database_id=info.database_id,
+            database=info.database,
+            user=self._context.identity.login.name,
+            role_id=self.role_id,
+            application=info.application_name,
+            client=info.connection.client,
+            tls=info.connection.tls,
+            state=state,
+            query=self._redact(self.query[:QUERY_CHARS]),
+            opened_us=self._opened_us,
+            query_us=guard.began_us,
+            changed_us=max(self._opened_us, guard.began_us, guard.ended_us),
+            advisory=self._context.locks.held(),
+            wants=self._context.locks.wanted,
+            progress=info.progress,
+            copying=info.copying,
+            is_queued=self._context.flow.queue is not None,
+            snapshots=self.shared_snapshots(),
+            slots=info.slots,
+            is_walsender=self.is_walsender,
+            awaits_catalog=guard.awaits_lease,
+        )
+        if block is not None and (txn := block.txn) is not None:
+            report.transaction_us = txn.start_wall_us
+            report.attempt = txn.attempt_id
+            report.age = txn.age[0]
+            report.no_wound = txn.no_wound
+            report.asking = txn.waits.pending_request
+            report.blocked_ddl_ages = txn.waits.blocked_ddl_ages
+            report.blocked_ddl_age = (0, *report.blocked_ddl_ages)[-1]
+            report.locks_catalog = txn.waits.locks_catalog
+            report.has_only_read = bool(txn.waits.yield_policy)
+            report.defining = block.own_ddl and block is not self._transactions.current
+        elif block is not None:
+            report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
+        return report
+
+    def shared_snapshots(self) -> dict[str, int]:
+        """Return the snapshots that the open transaction has exported or imported."""
+        block = self._transactions.current
+        return (
+            self.slot_snapshots if block is None or block.state.is_aborted else block.shared_snapshots or {}
+        )
+
+    def patient_wait(self) -> PatientWait | None:
+        """Return the session's wait if it never wounds its blocker, and others could be waiting for the session."""
+        block = self._open_block()
+        txn = block.txn if block is not None else None
+        locks = self._context.locks
+        if locks.wanted is not None:
+            return PatientWait(b"", locks.wait_number) if txn is not None or locks.holds_any else None
+        if txn is not None and txn.no_wound and txn.waits.pending_request:
+            return PatientWait(txn.attempt_id, txn.waits.pending_request)
+        return None
+
+    def fail_wait(self, error: TxndbError) -> None:
+        """End the session's patient wait with `error`."""
+        if self._context.locks.wanted is not None:
+            self._context.locks.fail_wait(error)
+        else:
+            self._guard.interrupt(error)
+
+    def unexplained_wait(self) -> PendingWait | None:
+        """Return the wait of a statement that may be blocked by another session, unless it has had its notice."""
+        began_us = self._guard.began_us
+        if not self._guard.runs or began_us == self._explained_us or self.send_notice is None:
+            return None
+        if self._context.locks.wanted is not None:
+            return PendingWait(began_us)
+        block = self._open_block()
+        if block is None or block.txn is None:
+            return None
+        request_number = block.txn.waits.pending_request
+        if request_number or (
+            block.lease is not None and block.lease.changes is not None
+        ):  # DDL is committing.
+            return PendingWait(began_us, block.txn.attempt_id, request_number)
+        return None
+
+    def explain_wait(self, notice: Notice) -> None:
+        """Tell the client why its statement waits: in a notice, or in the error of a lock timeout that is due soon."""
+        self._explained_us = self._guard.began_us
+        if 0 < self._context.timeouts.lock_us <= 2 * NOTICE_AFTER_US:
+            self._guard.add_to_lock_timeout(notice)
+            return
+        min_level = MESSAGE_LEVELS[self._context.settings.get("client_min_messages")]
+        if self.send_notice is not None and min_level <= MESSAGE_LEVELS["notice"]:
+            self.send_notice(notice)
+
+    def owners(self) -> tuple[Owner, ...]:
+        """Return the names under which the session and its transaction hold memory or scratch space."""
+        block = self._open_block()
+        txn = block.txn if block is not None else None
+        return (self.process_id,) if txn is None else (self.process_id, txn.attempt_id)
+
+    def readiness(self) -> Readiness:
+        """Return whether the session can give way in a shortage."""
+        guard = self._guard
+        if self._transactions.is_sealed:
+            return Readiness.UNABLE
+        if guard.is_ending or guard.is_interrupted:
+            return Readiness.LEAVING
+        can_end = self.on_end is not None and not guard.runs
+        return Readiness.ABLE if guard.can_interrupt or can_end else Readiness.UNABLE
+
+    def give_way(self, error: TxndbError, held: Mapping[str, int]) -> None:
+        """Relieve a shortage: fail the running statement with `error`, or end the session if it is idle (rule A5).
+
+        A busy session ends too, if most of what it holds has already survived a statement that was failed for this.
+        """
+        guard = self._guard
+        is_scratch = SCRATCH in held
+        kept_bytes = min(self._lasting_bytes(is_scratch), self._survived_bytes.get(is_scratch, 0))
+        if guard.can_interrupt and (self.on_end is None or 2 * kept_bytes < sum(held.values())):
+            guard.after_interrupt = partial(self._note_survivors, is_scratch)
+            guard.interrupt(error)
+            return
+        largest_first = sorted(held.items(), key=lambda item: -item[1])
+        contents = ", ".join(f"{size} bytes in {_CONTENTS.get(kind, kind)}" for kind, size in largest_first)
+        self._terminate(
+            SessionTimeoutError(
+                error.code,
+                f"terminating connection: {error.message}",
+                detail=f"Its role held the most on this node, and this session held {contents}.",
+                hint="Close cursors and end transactions when they are no longer needed, or run DISCARD ALL.",
+            )
+        )
+
+    def _lasting_bytes(self, is_scratch: bool) -> int:
+        holdings = self._context.holdings
+        return holdings.budget.scratch_bytes[self.process_id] if is_scratch else holdings.bytes
+
+    def _note_survivors(self, is_scratch: bool) -> None:
+        self._survived_bytes[is_scratch] = self._lasting_bytes(is_scratch)
+
+    def signal(self, *, terminate: bool) -> None:
+        """Cancel the running statement, or terminate the session.
+
+        A commit that was already sent is not interrupted, because the client must be told its true outcome (rule M7).
+        """
+        if not terminate:
+            self._guard.cancel()
+            return
+        self._terminate(
+            SessionTimeoutError(
+                SqlState.ADMIN_SHUTDOWN, "terminating connection due to administrator command"
+            )
+        )
+
+    def _terminate(self, error: SessionTimeoutError) -> None:
+        self._guard.end(error)
+        if self.on_end is not None:
+            self.on_end(error)

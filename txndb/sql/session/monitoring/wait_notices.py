@@ -1,0 +1,95 @@
+"""Tells the client of a statement that has waited a second which idle transaction it is waiting for.
+
+Statements have no timer for this. Once a second, the node looks for sessions with an unanswered lock request, and
+watches only those. Other nodes are asked only about a statement that is a second old and makes no progress.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.activity import ClusterActivity, SessionState
+from txndb.sql.session.api import Notice
+from txndb.sql.session.shared.registry import PendingWait, RegisteredSession, Sessions
+
+NOTICE_AFTER_US: Final = 1_000_000
+IDLE_US_MIN: Final = 500_000
+"""A transaction that has paused for less than this is merely between two statements."""
+POLL_S: Final = 0.1
+POLLS_MAX: Final = 10
+MANY_SESSIONS: Final = 100
+"""A survey costs every node time for each session. With more sessions than this, a node makes only one a second."""
+
+Waits = dict[RegisteredSession, PendingWait]
+
+
+def unexplained_waits(sessions: Sessions) -> Waits:
+    """Return the sessions that may be waiting for a lock, and whose statements have had no notice."""
+    return {session: wait for session in sessions.here if (wait := session.unexplained_wait()) is not None}
+
+
+async def watch(sessions: Sessions, waits: Waits, wall_us: Callable[[], int]) -> None:
+    """Watch these statements for a second, and send a notice to each that turns out to wait for an idle transaction."""
+    for _ in range(POLLS_MAX):
+        if not waits:
+            return
+        await asyncio.sleep(POLL_S)
+        stuck: Waits = {}
+        for session, earlier in list(waits.items()):
+            wait = session.unexplained_wait()
+            if wait is None or wait.statement_us != earlier.statement_us:
+                del waits[session]
+            elif wait == earlier and wall_us() - wait.statement_us >= NOTICE_AFTER_US:
+                stuck[session] = waits.pop(session)
+            else:
+                waits[session] = wait
+        if stuck:
+            survey = await sessions.survey()
+            _explain(stuck, survey, wall_us())
+            if len(survey.sessions) > MANY_SESSIONS:
+                return
+
+
+def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
+    idle_blockers = _idle_blockers(survey, now_us)
+    for session, wait in stuck.items():
+        blocker = idle_blockers.get(session.process_id)
+        if blocker is not None and session.unexplained_wait() == wait:
+            session.explain_wait(_notice_about(blocker))
+
+
+def _idle_blockers(survey: ClusterActivity, now_us: int) -> dict[int, SessionState]:
+    """Map process ids to an idle transaction that they wait for, directly or behind other waiting sessions."""
+    waiters: dict[int, list[int]] = {session.process_id: [] for session in survey.sessions}
+    for process_id, blockers in survey.waits().items():
+        for blocker in blockers:
+            waiters[blocker].append(process_id)
+    causes: dict[int, SessionState] = {}
+    for session in survey.sessions:
+        if session.state.startswith("idle in transaction") and now_us - session.changed_us >= IDLE_US_MIN:
+            causes[session.process_id] = session
+    reached = list(causes)
+    for blocker in reached:  # The list grows during this breadth-first search.
+        for waiter in waiters[blocker]:
+            if waiter not in causes:
+                causes[waiter] = causes[blocker]
+                reached.append(waiter)
+    return causes
+
+
+def _notice_about(blocker: SessionState) -> Notice:
+    hint = (
+        f"Commit or roll back that transaction, or end it with pg_terminate_backend({blocker.process_id}). "
+    )
+    if blocker.has_only_read and not blocker.advisory:
+        hint += (
+            "It has only read, so such waits are avoided by setting txndb.compatibility = postgres18 for its database, "
+            "or txndb.reader_yield_after = '100ms' for its session."
+        )
+    else:
+        hint += "Setting idle_in_transaction_session_timeout limits such waits."
+    message = f"waiting for process {blocker.process_id}, which is idle in a transaction"
+    return Notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message, "", hint)

@@ -1,0 +1,1 @@
+"""Runs a plan in a transaction, and delivers its rows."""

@@ -1,0 +1,265 @@
+"""Plans queries and DML, and chooses the transaction in which they run.
+
+| statement | runs in |
+|---|---|
+| any statement while an explicit or implicit transaction is open | that transaction |
+| a query that neither locks nor may write | a snapshot of its own, which takes no locks |
+| any other | a read-write transaction of its own, which commits before the client gets a row |
+| a query AS OF SYSTEM TIME | a historical snapshot of its own, with the catalog as of that time (rule S2) |
+
+The caller chooses only where the rows go (`execution.Destination`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
+from txndb.sql.bridge import CannotWaitError, interruptible
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.executable import Executable
+from txndb.sql.parse import ast
+from txndb.sql.session.api import column_infos
+from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.planning.asof import (
+    allows_later_timestamp,
+    as_of_timestamp,
+    current_timestamp,
+    query_timestamp,
+)
+from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.portals import Portal
+from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.running.destinations import ToPortal
+from txndb.sql.session.running.execution import Destination, Execution
+from txndb.sql.session.transactions import Transactions
+
+T = TypeVar("T")
+
+
+class _NeedsWriteTransactionError(Exception):
+    """Raised when planning shows that a query started on a read-only snapshot locks or writes. The query has not run
+    yet, and is started again in a read-write transaction.
+    """
+
+
+class QueryRunner:
+    """Runs the queries and DML of one session."""
+
+    def __init__(self, planner: Planner, transactions: Transactions) -> None:
+        self._planner = planner
+        self._transactions = transactions
+        self._context = transactions.context
+        self._queries = transactions.queries
+
+    def run(
+        self, source: Source, params: Sequence[Datum], block: Block | None, destination: Destination[T]
+    ) -> Awaitable[T]:
+        """Run a statement in `block`, or in a transaction of its own, and return the destination's result."""
+        if block is not None:
+            return self._run_in(source, params, destination, block)
+        return self._run_autocommit(source, params, destination)
+
+    async def _run_autocommit(
+        self, source: Source, params: Sequence[Datum], destination: Destination[T]
+    ) -> T:
+        work = partial(self._run_in, source, params, destination, owns_block=True)
+        read_only = self._context.services.plans.get(source.text)
+        if not isinstance(read_only, bool):
+            node = self._planner.node(source)
+            read_only = isinstance(node, ast.Query) and not node.locking
+        if read_only or self._context.reads_only:
+            with suppress(_NeedsWriteTransactionError):
+                return await self._transactions.autocommit(work, read_only=True)
+        return await self._transactions.autocommit(work)
+
+    async def _run_in(
+        self,
+        source: Source,
+        params: Sequence[Datum],
+        destination: Destination[T],
+        block: Block,
+        *,
+        owns_block: bool = False,
+        historical: tuple[Catalog, Executable] | None = None,
+    ) -> T:
+        """Plan and run a statement in the transaction `block`. `owns_block` means that the transaction exists for this
+        statement alone.
+
+        For a query AS OF SYSTEM TIME, `block` is the past snapshot, and `historical` holds the catalog and the plan as
+        of that time.
+        """
+        context = self._context
+        try:
+            if block.catalog is None:
+                await block.current_catalog()
+            catalog, executable = (
+                historical
+                or self._planner.cached_plan(source, block)
+                or await self._planner.planned(source, block)
+            )
+        except SqlError:
+            as_of = self._as_of_expression(source)
+            if as_of is None or block.explicit:
+                raise
+            # The objects that it names may have been dropped since (S2).
+            return await self._run_as_of(as_of, source, params, destination, None)
+        if historical is None:
+            if (as_of := executable.plan.as_of) is not None:
+                if block.explicit:
+                    raise _as_of_in_block_error(as_of)
+                return await self._run_as_of(as_of, source, params, destination, executable)
+            if not executable.read_only and owns_block and block.txn is None and not context.reads_only:
+                block.counts = None  # Only the read-write transaction counts in the statistics.
+                raise _NeedsWriteTransactionError
+        columns = check_described_columns(executable, source)
+        source.plan = executable.plan
+        if not executable.read_only and (self._queries.cursors or self._queries.portals):
+            await self.materialize(block)
+        exec_context = context.exec_context(block, catalog, ())
+        try:
+            values = source.values(executable, params, context.env)
+        except CannotWaitError:
+            values = await interruptible(partial(source.values, executable, params, context.env))
+        execution = Execution(
+            self._transactions, block, executable, exec_context, values, executes=destination.executes
+        )
+        execution.columns = columns
+        execution.owns_block = owns_block
+        outcome = await destination.receive(execution)
+        block.check_lease()
+        return outcome
+
+    # --- historical queries
+
+    def _as_of_expression(self, source: Source) -> ast.Expr | None:
+        """Return the statement's AS OF SYSTEM TIME expression, or None. This reads the syntax tree, so it works even if
+        planning has failed.
+        """
+        node = self._planner.node(source)
+        return node.body.as_of if isinstance(node, ast.Query) and isinstance(node.body, ast.Select) else None
+
+    async def _run_as_of(
+        self,
+        as_of: ast.Expr,
+        source: Source,
+        params: Sequence[Datum],
+        destination: Destination[T],
+        current: Executable | None,
+    ) -> T:
+        """Run a query AS OF SYSTEM TIME. `current` is its plan in today's catalog, if it has one."""
+        services = self._context.services
+        env = self._context.env
+        if current is None:
+            values = [*params, *(literal.value for literal in source.literals)]
+            read_ts = await query_timestamp(services, env, as_of, values, ())
+        else:
+            parsed = await interruptible(partial(source.values, current, params, env))
+            read_ts = await query_timestamp(services, env, as_of, parsed, current.plan.relations)
+        try:
+            block, catalog, executable = await self._plan_at(read_ts, source)
+        except SqlError:
+            if not allows_later_timestamp(as_of):
+                raise
+            # The objects that it names are newer than the data of the local replicas.
+            block, catalog, executable = await self._plan_at(current_timestamp(services), source)
+        work = partial(
+            self._run_in, source, params, destination, owns_block=True, historical=(catalog, executable)
+        )
+        return await self._transactions.run_once(block, work)
+
+    async def _describe_as_of(self, source: Source, error: SqlError) -> Executable:
+        """Plan an AS OF SYSTEM TIME query in the catalog of that time, after planning it in the current catalog failed
+        with `error`.
+
+        Its tables may have been dropped since. Raise `error` if the query has no AS OF SYSTEM TIME with a literal.
+        """
+        as_of = self._as_of_expression(source)
+        if not isinstance(as_of, ast.Literal):
+            raise error
+        read_ts = as_of_timestamp(self._context.services, self._context.env, as_of, ())
+        return (await self._plan_at(read_ts, source))[2]
+
+    async def _plan_at(self, read_ts: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
+        block = self._transactions.new_block(read_only=True, at=read_ts)
+        catalog = await block.current_catalog(past=True)
+        return block, catalog, await interruptible(partial(self._planner.executable, catalog, source, block))
+
+    # --- statements that are prepared, or read in parts
+
+    async def describe(self, prepared: PreparedStatement, source: Source) -> None:
+        """Find a prepared statement's parameter types and result columns. For DECLARE and EXPLAIN, `source` is the
+        inner statement, which supplies only the parameter types.
+        """
+        is_whole_statement = source is prepared.source
+        with reading(self._context.services, self._transactions.current) as block:
+            try:
+                _, executable = await self._planner.planned(source, block)
+            except SqlError as error:
+                if error.code == SqlState.INSUFFICIENT_PRIVILEGE:
+                    plan = await self._planner.plan_for_describe(source, block)
+                    prepared.describe(
+                        plan.param_types, column_infos(plan.output) if is_whole_statement else None
+                    )
+                    return
+                executable = await self._describe_as_of(source, error)
+            prepared.describe(executable.param_types, columns_of(executable) if is_whole_statement else None)
+            if is_whole_statement and executable.plan.as_of is None:
+                self._planner.cache_plan(source, executable)  # the plan is the same for the inferred types
+
+    async def open_portal(self, portal: Portal, block: Block | None, max_rows: int = 0) -> None:
+        """Start a portal's statement, so that its rows can be read on demand.
+
+        If `block` is None, a Sync follows and ends the portal, so the statement runs only until it has `max_rows` rows.
+        """
+        portal.done = True  # Otherwise `materialize` would start it too.
+        destination = ToPortal(portal, max_rows if block is None else None)
+        await self.run(portal.prepared.source, portal.params, block, destination)
+
+    async def materialize(self, block: Block) -> None:
+        """Read the remaining rows of all portals and cursors into memory before `block` writes, so that they do not see
+        the write.
+
+        Queries that were bound but not yet executed start here, except those that write or lock, which wait for
+        Execute.
+        """
+        if block is self._transactions.current:
+            for portal in self._queries.portals.values():
+                source = portal.prepared.source
+                if not portal.readable and not portal.done and isinstance(source.node, ast.Query):
+                    _, executable = await self._planner.planned(source, block)
+                    if executable.read_only and executable.plan.as_of is None:
+                        await self.open_portal(portal, block)
+        await self._queries.materialize(block)
+
+
+def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
+    return FeatureNotSupportedError(
+        "AS OF SYSTEM TIME is not supported on a statement inside a transaction block",
+        hint="Begin the block with BEGIN AS OF SYSTEM TIME.",
+        position=as_of.pos,
+    )
+
+
+def inner_statement(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs) -> ast.Statement:
+    """Return the query, DML statement or EXECUTE that is nested in a utility statement."""
+    statement = node.statement if isinstance(node, ast.Explain) else node.query
+    return statement.query if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs) else statement
+
+
+def inner_source(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs, source: Source) -> Source:
+    """Return a `Source` for the statement nested in a utility statement, so that it can be planned by itself."""
+    inner = Source(f"INNER {source.text}", node=inner_statement(node), offset=source.offset)
+    inner.param_types = source.param_types
+    inner.kinds = source.kinds
+    inner.variables = source.variables
+    inner.client_params = source.client_params
+    inner.params_absent = source.params_absent
+    return inner

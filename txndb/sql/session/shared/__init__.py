@@ -1,0 +1,1 @@
+"""The services and statistics that all sessions of a node share."""

@@ -1,0 +1,208 @@
+"""Per-node statement statistics, for pg_stat_statements, the other statistics views and metrics.
+
+A statement's duration is measured until it returns its first rows, or until its COPY begins.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from itertools import pairwise
+from typing import Final
+
+import msgspec
+
+from txndb.primitives.histogram import Histogram
+from txndb.primitives.metric_labels import labeled
+from txndb.sql.catalog.activity import (
+    StatementCounts,
+    StatementFilter,
+    StatementKey,
+    StatementReport,
+    TransactionCounts,
+)
+from txndb.sql.catalog.virtual import ClusterStatements
+from txndb.sql.plan.physical import Plan
+from txndb.sql.session.shared.abort_causes import AbortCause
+from txndb.sql.session.shared.redaction import fingerprint, for_log, with_short_lists
+from txndb.sql.types.context import ScanCounts
+from txndb.txn.tracing import StatementTrace
+
+KINDS_MAX: Final = 500
+TEXT_CHARS: Final = 2000
+TRACES_MAX: Final = 20
+BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
+"""The bucket boundaries of the console's histogram of durations, from 20 µs to an hour."""
+
+
+class StatementStats(msgspec.Struct):
+    """The statistics of one statement. Its failures are counted apart, because pg_stat_statements leaves them out."""
+
+    succeeded: StatementCounts = msgspec.field(default_factory=StatementCounts)
+    failed: StatementCounts = msgspec.field(default_factory=StatementCounts)
+    plan: Plan | None = None
+    statement_id: int = 0
+
+    @property
+    def calls(self) -> int:
+        return self.succeeded.calls + self.failed.calls
+
+    @property
+    def total_us(self) -> int:
+        return self.succeeded.total_us + self.failed.total_us
+
+    @property
+    def longest_us(self) -> int:
+        return max(self.succeeded.longest_us, self.failed.longest_us)
+
+
+def _shortened(text: str) -> str:
+    text = with_short_lists(text)
+    return text if len(text) <= TEXT_CHARS else text[:TEXT_CHARS] + "…"
+
+
+class Statements:
+    """The statement statistics of one node."""
+
+    def __init__(self, slow_us: int, wall_us: Callable[[], int] = int) -> None:
+        self.by_key: dict[StatementKey, StatementStats] = {}
+        self._by_raw_text: dict[tuple[int, int, str], StatementStats] = {}
+        self._latency = Histogram(BOUNDS_US)
+        self.commit_latency = Histogram()
+        self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
+        self.log: Callable[[str], None] = lambda line: None
+        self.peers: ClusterStatements | None = None
+        """Access to the statement statistics of the other nodes."""
+        self.commit_wait_us = 0
+        """The total time that statements have spent in commit wait."""
+        self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
+        """The transactions that have ended, by database id."""
+        self.aborts = dict.fromkeys(AbortCause, 0)
+        self.retry_count = 0
+        """The number of aborted transactions that the server has run again by itself."""
+        self.scans: ScanCounts = defaultdict(int)
+        self._slow_us = slow_us
+        self._wall_us = wall_us
+        self._failures = 0
+        self._slow = 0
+        self._evictions = 0
+        self._batches = 0
+        self._batched = 0
+        self._reset_us = self._started_us = wall_us()
+
+    def count(
+        self,
+        role_id: int,
+        database_id: int,
+        text: str,
+        plan: Plan | None,
+        spent_us: int,
+        *,
+        failed: bool,
+        calls: int = 1,
+    ) -> StatementCounts:
+        """Record `calls` executions of a statement, and return the counts to which their rows are to be added."""
+        if len(text) > TEXT_CHARS:
+            text = _shortened(text)
+            plan = None
+        raw_key = role_id, database_id, text
+        stats = self._by_raw_text.get(raw_key) or self._add_entry(raw_key)
+        stats.plan = plan
+        counts = stats.failed if failed else stats.succeeded
+        counts.calls += calls
+        counts.total_us += calls * spent_us
+        counts.squares += calls * spent_us * spent_us
+        if spent_us > counts.longest_us:
+            counts.longest_us = spent_us
+        if spent_us < counts.shortest_us:
+            counts.shortest_us = spent_us
+        self._latency.observe(spent_us, calls)
+        if failed:
+            self._failures += 1
+        if spent_us > self._slow_us:
+            self._slow += 1
+            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
+        return counts
+
+    @property
+    def durations(self) -> list[int]:
+        """The number of statements in each bucket of `BOUNDS_US`."""
+        return [above - below for below, above in pairwise([0, *self._latency.cumulative_counts(BOUNDS_US)])]
+
+    def log_duration(self, text: str, spent_us: int) -> None:
+        """Write PostgreSQL's line for `log_min_duration_statement`, but without the statement's constants."""
+        self.log(f"duration: {spent_us / 1000:.3f} ms  statement: {for_log(_shortened(text))}")
+
+    def count_abort(self, counts: TransactionCounts, cause: AbortCause) -> None:
+        """Count a transaction that did not commit, by its cause and in the `counts` of its database."""
+        counts.rollbacks += 1
+        self.aborts[cause] += 1
+
+    def id_of(self, role_id: int, database_id: int, text: str) -> int:
+        """Return the id for the lock requests of a statement that begins, and keep its text for their reports."""
+        raw_key = role_id, database_id, text if len(text) <= TEXT_CHARS else _shortened(text)
+        return (self._by_raw_text.get(raw_key) or self._add_entry(raw_key)).statement_id
+
+    def count_batch(self, statements: int) -> None:
+        self._batches += 1
+        self._batched += statements
+
+    def _add_entry(self, raw_key: tuple[int, int, str]) -> StatementStats:
+        if max(len(self._by_raw_text), len(self.by_key)) >= KINDS_MAX:
+            self._by_raw_text.clear()
+        if len(self.by_key) >= KINDS_MAX:
+            self._evictions += 1
+            self.by_key = dict(
+                sorted(self.by_key.items(), key=lambda entry: entry[1].total_us)[KINDS_MAX // 2 :]
+            )
+        role_id, database_id, text = raw_key
+        key = StatementKey(role_id, database_id, fingerprint(text))
+        stats = self._by_raw_text[raw_key] = self.by_key.setdefault(key, StatementStats())
+        stats.statement_id = stats.statement_id or key.statement_id
+        return stats
+
+    def report(self) -> StatementReport:
+        """Return this node's statistics of successful statements."""
+        entries = [(key, stats.succeeded) for key, stats in self.by_key.items() if stats.succeeded.calls]
+        scans = list(self.scans.items())
+        return StatementReport(
+            entries, self._evictions, self._reset_us, dict(self.transactions), self._started_us, scans
+        )
+
+    async def reports(self) -> list[StatementReport]:
+        """Return the reports of all nodes that answer."""
+        others = [] if self.peers is None else await self.peers.reports()
+        return [self.report(), *others]
+
+    def reset_here(self, chosen: StatementFilter) -> None:
+        """Discard this node's statistics of the chosen statements."""
+        self._by_raw_text.clear()
+        self.by_key = {key: stats for key, stats in self.by_key.items() if not chosen.matches(key)}
+        if not any(chosen):
+            self._evictions = 0
+            self._reset_us = self._wall_us()
+
+    async def reset(self, chosen: StatementFilter) -> None:
+        """Discard the statistics of the chosen statements on all nodes that answer."""
+        self.reset_here(chosen)
+        if self.peers is not None:
+            await self.peers.reset(chosen)
+
+    def metrics(self) -> dict[str, float]:
+        return {
+            "txndb_statements_total": self._latency.count,
+            "txndb_statement_seconds_total": self._latency.total_us / 1e6,
+            "txndb_commit_wait_seconds_total": self.commit_wait_us / 1e6,
+            "txndb_statements_failed_total": self._failures,
+            "txndb_statements_slow_total": self._slow,
+            "txndb_statement_batches_total": self._batches,
+            "txndb_statements_batched_total": self._batched,
+            "txndb_transaction_commits_total": sum(counts.commits for counts in self.transactions.values()),
+            "txndb_transaction_retries_total": self.retry_count,
+            **{
+                labeled("txndb_transaction_aborts_total", cause=cause): count
+                for cause, count in self.aborts.items()
+            },
+            **self._latency.samples("txndb_statement_duration_seconds"),
+            **self.commit_latency.samples("txndb_commit_duration_seconds"),
+        }
