@@ -107,7 +107,9 @@ ALIASES: Final = {
         "txndb.sql.session", "txndb.sql.session.configuration", "identity search_path settings timeouts"
     ),
     **_moved("txndb.sql.session", "txndb.sql.session.monitoring", "audit backend_status wait_notices"),
-    **_moved("txndb.sql.session", "txndb.sql.session.running", "destinations execution runner streaming"),
+    **_moved(
+        "txndb.sql.session", "txndb.sql.session.running", "destinations execution keyed runner streaming"
+    ),
     **_moved(
         "txndb.sql.session",
         "txndb.sql.session.shared",
@@ -118,7 +120,7 @@ ALIASES: Final = {
         "txndb.sql.session.shortcuts.batching",
         "batch queues statement submitter",
     ),
-    **_moved("txndb.sql.session", "txndb.sql.session.shortcuts", "at_once routing"),
+    **_moved("txndb.sql.session", "txndb.sql.session.shortcuts", "at_once pipelines routing"),
     **_moved("txndb.testing.jepsen", "txndb.tools", "libpq"),
     **_moved("txndb.txn", "txndb.txn.locks", "escalation held_locks locking prefetch unlocking yielding"),
     **_moved(

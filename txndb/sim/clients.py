@@ -21,8 +21,8 @@ from txndb.errors import QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult, SimHost, SqlSession
 from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
 from txndb.sim.messages import ExtendedSession
-from txndb.sql.session import pipelines
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
 from txndb.workloads.api import ConnectionLostError as ConnectionLostError
 from txndb.workloads.api import GaveUpError as GaveUpError

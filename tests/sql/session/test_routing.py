@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.session import pipelines
+from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
 
 BY_KEY = "UPDATE t SET b = b + 1 WHERE a = 1"

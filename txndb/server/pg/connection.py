@@ -72,12 +72,12 @@ from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.replication.commands import StartReplication, is_command
-from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.function_calls import prepare_call
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
 
 OUT_BYTES_FLUSH: Final = 64 * 1024

@@ -31,7 +31,7 @@ from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.blocks.block import ERRORS_WITHOUT_DATA, Block, SavepointMark
-from txndb.sql.session.keyed import KeyedExecution, may_run_by_key
+from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 

@@ -24,9 +24,9 @@ from txndb.sql.session import modes
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.planning.planner import Planner, columns_of, may_run
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.shortcuts.routing import STEPS_OF_BLOCK
 from txndb.sql.session.transactions import Transactions
 

@@ -28,8 +28,8 @@ from txndb.sql.executor.by_key.access import (
 )
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.executable import Executable
-from txndb.sql.session.keyed import without_pauses
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.keyed import without_pauses
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 from txndb.txn.api import Lock, ScanOptions, Span, existence_key_of

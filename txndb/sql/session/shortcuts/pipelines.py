@@ -4,22 +4,41 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
+from typing import Protocol
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag
-from txndb.sql.session.keyed import may_run_by_key
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.running.execution import Destination, Execution
-from txndb.sql.session.session import Session
+from txndb.sql.session.running.keyed import may_run_by_key
+from txndb.sql.session.running.runner import QueryRunner
+from txndb.sql.session.transactions import Transactions
 
 Parameters = Sequence[Sequence[Datum]]
 
 
+class PipelineSession(Protocol):
+    """The parts of a `Session` that a pipeline needs."""
+
+    context: SessionContext
+    guard: Guard
+    planner: Planner
+    queries: OpenQueries
+    runner: QueryRunner
+    transactions: Transactions
+
+    async def run_prepared(self, prepared: PreparedStatement, params: Sequence[Datum]) -> Result: ...
+
+
 async def run(
-    session: Session, prepared: PreparedStatement, parameters: Parameters
+    session: PipelineSession, prepared: PreparedStatement, parameters: Parameters
 ) -> AsyncGenerator[list[Result], None]:
     """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction.
 
@@ -41,11 +60,13 @@ async def run(
         session.context.sequences.stop_recording()
 
 
-async def _run_as_set(session: Session, prepared: PreparedStatement, parameters: Parameters) -> list[Result]:
+async def _run_as_set(
+    session: PipelineSession, prepared: PreparedStatement, parameters: Parameters
+) -> list[Result]:
     """Return all results, or none if the executions have to run one by one."""
     source = prepared.source
     context = session.context
-    wall_us = session.services.wall_us
+    wall_us = context.services.wall_us
     began_us = wall_us()
     destination = _ToResults(source, parameters)
     try:
