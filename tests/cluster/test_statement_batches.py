@@ -237,7 +237,7 @@ def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock
         session = clients.sessions[len(tasks)]
         tasks.append(clients.world.start(session.execute(ADD.format(1))))
         clients.world.wait(0.02)
-        return session._session.submitter._statement
+        return session._session.starter._waiting.batched
 
     def cancel(number):
         clients.world.hosts[GATEWAY - 1].incarnation.call_soon(clients.sessions[number]._session.cancel)

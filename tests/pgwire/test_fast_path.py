@@ -19,18 +19,21 @@ from contextlib import ExitStack
 import pytest
 
 from txndb.clock import Clock
-from txndb.errors import RetryError
+from txndb.errors import InternalError, RetryError
 from txndb.pgwire import frontend
+from txndb.primitives.metric_labels import labeled
 from txndb.resources.scheduler import Scheduler
 from txndb.server.embedded import open_embedded
-from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.stream import PgStream
+from txndb.sql.executor.by_key.rows import RowsCompiler
 from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.shortcuts.at_once import AtOnce
 from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
-from txndb.sql.session.shortcuts.routing import Router
+from txndb.sql.session.shortcuts.routing import Route, Router
+from txndb.sql.session.shortcuts.starter import Starter
 
 SYNC = b"S\0\0\0\4"
 SCHEMA = """CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (0), (1), (2);
@@ -112,9 +115,13 @@ def pair():
         yield stack, nodes, clients
 
 
-def batched_count(node):
+def metrics_of(node):
     session = next(iter(node._pg._connections.values()))._session
-    return session.services.statements.metrics()["txndb_statements_batched_total"]
+    return session.services.statements.metrics()
+
+
+def batched_count(node):
+    return metrics_of(node)["txndb_statements_batched_total"]
 
 
 def draw_request(rng):
@@ -163,8 +170,13 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
     if is_saturated:
         monkeypatch.setattr(Scheduler, "may_run", lambda *_: False)
     tried = []
-    answer_at_once = FastPath.answer_at_once
-    monkeypatch.setattr(FastPath, "answer_at_once", lambda path: tried.append(path) or answer_at_once(path))
+    start = Starter.start
+
+    def record_route(starter, pending, on_done):
+        tried.append(pending.route)
+        return start(starter, pending, on_done)
+
+    monkeypatch.setattr(Starter, "start", record_route)
     rng = random.Random(2)
     for _ in range(120):
         requests = [request_for(rng, BEGIN), frontend.query("SAVEPOINT s")]
@@ -176,7 +188,7 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
             assert fast.ask(*part) == regular.ask(*part), requests
     everything = frontend.query("TABLE t; SELECT * FROM heap ORDER BY a, b")
     assert fast.ask(everything) == regular.ask(everything)
-    assert len(tried) > 150
+    assert tried.count(Route.IN_BLOCK) > 150
 
 
 @pytest.mark.parametrize("in_block", [False, True])
@@ -415,3 +427,70 @@ def test_aborted_transaction_under_snapshot_isolation_gets_40001_for_a_query_by_
     younger.ask(frontend.query("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE heap"), *LOOK_UPS[:1] * 3)
     older.ask(frontend.query("ALTER TABLE heap ADD c int; COMMIT"))
     assert states_in(*younger.ask(LOOK_UPS[0])) == ([b"40001"], b"E")
+
+
+def insert_of(key):
+    return frontend.bind("", "s7", [key, key]) + frontend.execute("")
+
+
+SHORTCUTS = {
+    "batch": ("SELECT", insert_of(b"2") + SYNC),
+    "block": ("BEGIN", insert_of(b"2") + SYNC),
+    "script": ("SELECT", frontend.query("SELECT; INSERT INTO t (k) VALUES (2)")),
+    "set": ("BEGIN", b"".join(insert_of(b"%d" % key) for key in range(2, 12)) + SYNC),
+}
+"""For each way of running a statement by key: the statement before it, and its request."""
+
+
+@pytest.mark.parametrize(
+    ("shortcut", "owner", "name"),
+    [
+        ("batch", BatchedStatement, "claim"),
+        ("batch", Source, "values"),
+        ("block", KeyedRun, "claim"),
+        ("block", Source, "values"),
+        ("script", KeyedRun, "claim"),
+        ("script", RowsCompiler, "compile"),
+        ("set", KeyedRun, "claim"),
+    ],
+)
+def test_internal_error_in_a_shortcut_fails_the_statement(pair, monkeypatch, caplog, shortcut, owner, name):
+    """The error occurs only once, so running the statement again in another way would hide it."""
+    _, _, (client, _) = pair
+    first, request = SHORTCUTS[shortcut]
+    client.ask(insert_of(b"1") + SYNC, frontend.query(first))
+
+    def fail_once(*_):
+        monkeypatch.undo()
+        raise InternalError("injected")
+
+    monkeypatch.setattr(owner, name, fail_once)
+    assert states_in(*client.ask(request)) == ([b"XX000"], b"E" if first == "BEGIN" else b"I")
+    assert "injected" in caplog.text
+    _, rows, retried = client.ask(frontend.query("ROLLBACK"), frontend.query("TABLE t"), request)
+    assert dict(rows)[b"C"] == b"SELECT 1\0"
+    assert states_in(retried) == ([], b"I")
+
+
+@pytest.mark.parametrize(("shortcut", "label"), [("batch", "batch"), ("block", "by_key"), ("set", "set")])
+def test_statement_that_leaves_a_shortcut_is_counted_with_its_reason(pair, shortcut, label):
+    _, (node, _), (client, _) = pair
+    first, request = SHORTCUTS[shortcut]
+    client.ask(
+        frontend.query("ALTER TABLE t ADD CHECK (k <> 2)"), insert_of(b"1") + SYNC, frontend.query(first)
+    )
+    metric = labeled("txndb_shortcut_exits_total", shortcut=label, reason="error")
+    assert metrics_of(node)[metric] == 0
+    assert states_in(*client.ask(request))[0] == [b"23514"]
+    assert metrics_of(node)[metric] == 1
+
+
+@pytest.mark.parametrize("max_rows", [0, 1, 2, 3])
+def test_statement_that_a_batch_gives_up_keeps_its_row_limit_and_sequence_values(pair, monkeypatch, max_rows):
+    _, (node, _), (fast, regular) = pair
+    monkeypatch.setattr("txndb.sql.session.shortcuts.batching.statement.WRITE_BYTES_MAX", 0)
+    for first, second in ((b"1", b"2"), (b"3", b"4")):
+        insert = frontend.bind("", "s5", [first, b"1", second]) + frontend.execute("", max_rows) + SYNC
+        requests = insert, frontend.execute("") + SYNC, frontend.query("TABLE t")
+        assert fast.ask(*requests) == regular.ask(*requests)
+    assert metrics_of(node)[labeled("txndb_shortcut_exits_total", shortcut="batch", reason="unsupported")]

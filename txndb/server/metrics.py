@@ -29,6 +29,7 @@ BY_SUBJECT: Final = {
         "txndb_statements_slow_total": "Statements that took longer than the limit slow_statement.",
         "txndb_statement_batches_total": "Batches of statements that have finished.",
         "txndb_statements_batched_total": "Statements that ran in a batch.",
+        "txndb_shortcut_exits_total": "Statements that a shortcut, such as a batch, gave up, by shortcut and reason.",
         "txndb_jobs_running": "Backups, restores and concurrent index builds that this node runs.",
         "txndb_jobs_failed_total": "Jobs that have failed on this node.",
         "txndb_backup_age_seconds": "Time since the last successful backup began, or +Inf. It is read every 30 s.",

@@ -78,6 +78,7 @@ from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts import pipelines
+from txndb.sql.session.shortcuts.pending import Pending
 from txndb.sql.session.shortcuts.routing import Route
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
@@ -141,8 +142,6 @@ class PgConnection:
         self._fast_path: FastPath | None = None
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
-        self._route: Route | None = None
-        """The route of the first queued message, if the socket's callback has decided it for the task."""
         self.process_id = 0
         self.secret = 0
         self.protocol_minor = 0
@@ -169,45 +168,29 @@ class PgConnection:
         stream = self.stream
         if not self._is_idle or stream.writing_paused or self._close_requested:
             return False
-        route = self._route_next()
+        assert self._session is not None and self._fast_path is not None
+        self._start_next(self._fast_path)
         if stream.is_held:
             return True
-        if route is None:
-            assert self._session is not None
-            if stream.queue or self._session.context.timeouts.has_idle_timeout:
-                return False
-            stream.release(0)
-            return True
-        self._route = None if route is Route.BATCH else route
-        return route is Route.BATCH
+        if stream.queue or self._session.context.timeouts.has_idle_timeout:
+            return False
+        stream.release(0)
+        return True
 
-    def _route_next(self) -> Route | None:
-        """Decide the route of the next queued statement. If that is BATCH, the statement has been submitted. Return
-        None if it has been answered already, or waits for its turn.
-        """
+    def _start_next(self, fast_path: FastPath) -> None:
+        """Offer the next queued statement to the fast path, after handling its Parse from the plan cache."""
+        assert fast_path.for_task is None
         queue = self.stream.queue
-        fast_path = self._fast_path
-        assert fast_path is not None
-        if self._skipping or fast_path.error is not None:
-            return Route.GENERAL
-        if fast_path.is_left_to_task:
-            return Route.IN_BLOCK
+        if self._skipping:
+            fast_path.for_task = Route.GENERAL
+            return
         try:
-            if type(queue[0]) is frontend.Parse and len(queue) > 1:
-                try:
-                    if not self._parse_cached(queue[0]):
-                        return Route.GENERAL
-                except TxndbError:  # The regular handler reports it.
-                    return Route.GENERAL
+            if type(queue[0]) is frontend.Parse and len(queue) > 1 and self._parse_cached(queue[0]):
                 queue.popleft()
                 self._request_pending = True
-            route = fast_path.route()
-            if route is Route.BATCH and (self._portals or self._close_requested or not fast_path.submit()):
-                return Route.GENERAL
-            return None if route is Route.IN_BLOCK and fast_path.answer_at_once() else route
+            fast_path.start(may_batch=not self._close_requested)
         except Exception as error:  # noqa: BLE001 - see invariant 6
-            fast_path.fail(error)
-            return Route.GENERAL
+            fast_path.for_task = error
 
     def _finish_fast_path(self, answer: bytes | Exception) -> None:
         assert self._session is not None
@@ -461,17 +444,19 @@ class PgConnection:
                 turn = 0
                 await asyncio.sleep(0)
                 continue
-            route = self._route or self._route_next()
-            self._route = None
-            if route is Route.BATCH:
+            if fast_path.for_task is None:
+                self._start_next(fast_path)
+            if stream.is_held:
                 continue
-            if fast_path.error is not None:
-                await self._answer_with_error(fast_path)
-            elif route is Route.IN_BLOCK:
-                await self._answer_in_block(fast_path)
-            elif route is Route.SET and (executions := take_executions(queue, self._statements, session)):
+            work = fast_path.for_task
+            fast_path.for_task = None
+            if isinstance(work, (Pending, Result)):
+                await self._answer_started(fast_path, work)
+            elif isinstance(work, Exception):
+                await self._answer_with_error(self._statement_error(work))
+            elif work is Route.SET and (executions := take_executions(queue, self._statements, session)):
                 await self._answer_executions(executions)
-            elif route is not None:
+            elif work is not None:
                 message = queue.popleft()
                 kind = type(message)
                 if (
@@ -491,16 +476,14 @@ class PgConnection:
                     raise
                 except Exception as error:  # noqa: BLE001 - see invariant 6
                     await self._extended_error(self._statement_error(error))
+            del work  # An idle connection must not keep its last statement's values.
             if len(out) > OUT_PIECES_FLUSH:
                 stream.flush()
             if stream.writing_paused:
                 await stream.drain()
 
-    async def _answer_with_error(self, fast_path: FastPath) -> None:
+    async def _answer_with_error(self, error: TxndbError) -> None:
         """Answer the next message with the error that the fast path has met."""
-        assert fast_path.error is not None
-        error = self._statement_error(fast_path.error)
-        fast_path.error = None
         self._request_pending = True
         if type(self.stream.queue.popleft()) is frontend.Query:
             await self._simple_error(error)
@@ -508,10 +491,12 @@ class PgConnection:
         else:
             await self._extended_error(error)
 
-    async def _answer_in_block(self, fast_path: FastPath) -> None:
-        """Run a statement whose route is IN_BLOCK, and send its result and ReadyForQuery."""
+    async def _answer_started(self, fast_path: FastPath, outcome: Pending | Result) -> None:
+        """Finish a statement that the fast path has started, and send its result and ReadyForQuery."""
+        assert self._session is not None
         try:
-            result = await fast_path.run_in_block()
+            fast_path.take_messages()
+            result = await self._session.resume(outcome) if isinstance(outcome, Pending) else outcome
             await self._send(result, fast_path.describe(result))
         except GoneError:
             raise

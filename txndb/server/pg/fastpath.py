@@ -4,8 +4,8 @@ It applies to a simple Query, and to the sequence Bind, [Describe,] Execute, Syn
 
 An autocommit statement that accesses rows by key is submitted straight from the socket's read callback to a batch,
 which runs it together with other sessions' statements (`sql.session.shortcuts.batching`). The batch's completion
-callback sends the response. The statement's messages stay queued until then, so that the connection's task can still
-handle them if the batch declines the statement.
+callback sends the response. The statement's messages stay queued until then. If the batch gives the statement up, the
+connection's task resumes it.
 
 A statement in a transaction block is answered in the socket's read callback too, if it need not wait
 (`sql.session.shortcuts.at_once`), or in the scheduler's callback if it waits only for its turn. Any other runs in the
@@ -15,19 +15,18 @@ connection's task, so that a cancel request or a timeout can interrupt it. The c
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from txndb.pgwire import backend, frontend
-from txndb.primitives.datum import Datum
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
 from txndb.sql.session.api import Result
-from txndb.sql.session.planning.source import Source
-from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts.pending import Pending, Stage
 from txndb.sql.session.shortcuts.routing import Route
+from txndb.sql.session.shortcuts.starter import Outcome
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
 
@@ -54,41 +53,47 @@ class FastPath:
         self._statements = statements
         self._portals = portals
         self._finish = finish
-        # The other fields describe the statement that `route` has looked at last.
+        self.for_task: Route | Pending | Result | Exception | None = None
+        """What the connection's task has to do for the head of the queue: follow a route, resume a statement, or send a
+        result or an error. The task resets it.
+        """
+        # The other fields describe the messages that `start` has looked at last.
         self._message_count = 0
         """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
         self._shape: Shape | None = None
-        self._prepared: PreparedStatement | None = None
-        self._unstarted: tuple[Source, Sequence[Datum]] | None = None
-        """The statement and its parameters, until it is started."""
-        self._result: Result | None = None
-        """The result of a statement that has run at once, if the connection's task has to send it."""
-        self.is_left_to_task = False
-        """Whether a statement has left the admission queue unanswered, so that `run_in_block` must follow."""
-        self.error: Exception | None = None
-        """The error with which the connection's task must answer the message at the head of the queue."""
 
-    def fail(self, error: Exception) -> None:
-        """Give up the statement at the head of the queue, because routing or starting it has raised an error."""
-        self.error = error
-        self._unstarted = None
-        self._session.at_once.forget()
+    def start(self, *, may_batch: bool) -> None:
+        """Route the statement at the head of the queue, and start it if it takes a shortcut.
 
-    def route(self) -> Route:
-        """Return the route of the statement at the head of the queue. Any other message has the general route."""
+        Afterwards it has been answered, or the stream is held while it waits, or `for_task` is set.
+        """
+        session = self._session
         first = self._stream.queue[0]
+        routed: Route | Pending = Route.GENERAL
         if type(first) is frontend.Bind:
-            return self._route_bind(first)
-        if type(first) is not frontend.Query or (source := self._session.announce_query(first.sql)) is None:
-            return Route.GENERAL
-        self._message_count = 1
-        self._max_rows = 0
-        self._prepared = None
-        self._unstarted = source, ()
-        return self._session.router.route(source)
+            routed = self._route_bind(first)
+        elif type(first) is frontend.Query and (source := session.announce_query(first.sql)) is not None:
+            self._message_count = 1
+            self._max_rows = 0
+            if (route := session.router.route(source)) is not Route.GENERAL:
+                routed = Pending(route, source)
+        if not isinstance(routed, Pending):
+            self.for_task = routed
+            return
+        is_batched = routed.route is Route.BATCH
+        if is_batched and (self._portals or not may_batch):
+            self.for_task = Route.GENERAL
+            return
+        outcome = session.starter.start(routed, self._on_batch_end if is_batched else self._on_turn)
+        if outcome is None:
+            self._stream.is_held = True
+        elif isinstance(outcome, Pending):
+            self.for_task = outcome
+        else:
+            self._answer(outcome)
 
-    def _route_bind(self, bind: frontend.Bind) -> Route:
+    def _route_bind(self, bind: frontend.Bind) -> Route | Pending:
         """A Bind can take a shortcut if it is for the unnamed portal, and its Execute is already queued."""
         session = self._session
         queue = self._stream.queue
@@ -115,57 +120,31 @@ class FastPath:
         params, self._shape = decoded
         self._message_count = count
         self._max_rows = execute.max_rows
-        self._prepared = statement.prepared
-        self._unstarted = source, params
-        return route
+        return Pending(route, source, params, statement.prepared, execute.max_rows)
 
-    def submit(self) -> bool:
-        """Submit the statement whose route is BATCH. Return False if it must take the general route after all."""
-        assert self._unstarted is not None
-        is_started = self._stream.is_held = self._session.submitter.submit(*self._unstarted, self._on_done)
-        self._unstarted = None
-        return is_started
-
-    def answer_at_once(self) -> bool:
-        """Try to answer the statement whose route is IN_BLOCK, or to queue it while the stream is held.
-
-        If this fails, `run_in_block` must follow.
-        """
-        if self._answer():
-            return True
-        assert self._unstarted is not None
-        if self._result is None and self._session.at_once.enqueue(self._unstarted[0], self._on_turn):
-            self._stream.is_held = True
-        return self._stream.is_held
-
-    def _on_turn(self, may_run: bool) -> None:
-        """Answer a statement that leaves the admission queue. This must not raise, because the scheduler calls it."""
-        stream = self._stream
-        try:
-            self.is_left_to_task = not (may_run and self._answer())
-        except Exception as error:  # noqa: BLE001 - it fails the statement
-            self.fail(error)
-        if may_run and self.is_left_to_task:
-            stream.resume()
+    def _on_turn(self, outcome: Outcome) -> None:
+        """Answer a statement that has left the admission queue. This must not raise, because the scheduler calls it."""
+        if isinstance(outcome, Result):
+            self._answer(outcome)
         else:
-            stream.release(0)
+            self.for_task = outcome
+        was_interrupted = isinstance(outcome, Pending) and outcome.stage is not Stage.ADMITTED
+        if self.for_task is None or was_interrupted:
+            self._stream.release(0)
+        else:
+            self._stream.resume()
 
-    def _answer(self) -> bool:
-        assert self._unstarted is not None
-        result = self._session.run_at_once(*self._unstarted, self._prepared)
-        if result is None:
-            return False
+    def _answer(self, result: Result) -> None:
         answer = self._quick_answer(result)
         if answer is None:
-            self._result = result
-            return False
-        self._take_messages()
+            self.for_task = result
+            return
+        self.take_messages()
         try:
             self._finish(answer)
         except Exception:
             log.exception("closing a client connection: could not send the result of its statement")
             self._stream.hang_up()
-        return True
 
     def _quick_answer(self, result: Result) -> bytes | None:
         """Return the encoded result, or None if encoding fails or may take long. The task then does it."""
@@ -185,9 +164,8 @@ class FastPath:
             return None
         return rows + complete if self._message_count > 1 else shape.description + rows + complete
 
-    def _take_messages(self) -> None:
+    def take_messages(self) -> None:
         """Remove the messages of the statement from the queue, and confirm its Bind."""
-        self._unstarted = None
         queue = self._stream.queue
         first = queue.popleft()
         if type(first) is frontend.Bind:
@@ -195,20 +173,6 @@ class FastPath:
                 queue.popleft()
             self._portals[""] = self._statements[first.statement], first.result_formats
             self._confirm_bind()
-
-    async def run_in_block(self) -> Result:
-        """Run or continue the statement that `answer_at_once` has not answered."""
-        assert self._unstarted is not None
-        source, params = self._unstarted
-        result = self._result
-        self._result = None
-        self.is_left_to_task = False
-        self._take_messages()
-        if result is not None:
-            return result
-        if self._prepared is None:
-            return await self._session.run(source, params)
-        return await self._session.run_prepared(self._prepared, params)
 
     def _confirm_bind(self) -> None:
         """Queue BindComplete, and the response to Describe if the client sent one."""
@@ -230,11 +194,12 @@ class FastPath:
         self._stream.out.append(shape.description)
         return shape
 
-    def _on_done(self, outcome: Result | Exception | None) -> None:
+    def _on_batch_end(self, outcome: Outcome) -> None:
         """Send the result of a batched statement to the client. This must not raise, because it runs in the task that
         serves the whole batch.
         """
-        if outcome is None:
+        if isinstance(outcome, Pending):
+            self.for_task = outcome
             self._stream.release(0)
             return
         count = self._message_count

@@ -1,4 +1,4 @@
-"""Finds consecutive executions of one statement among a connection's queued messages (`sql.session.shortcuts.pipelines`).
+"""Finds consecutive executions of one statement among a connection's queued messages (`shortcuts.pipelines`).
 
 An execution is Bind, an optional Describe and Execute, for the unnamed portal and without a row limit. Some drivers
 also parse the same unnamed statement again before each one.

@@ -32,6 +32,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.shortcuts.pending import Pending
 from txndb.txn.api import Lock, ReadView, Txn, scan_each
 from txndb.txn.reads.snapshots import SnapshotReads
 from txndb.txn.reads.transaction_snapshot import PinnedSnapshot
@@ -41,7 +42,11 @@ _choose = LockRows._choose
 
 
 async def _run_in_any_attempt(
-    session: Session, source: Source, params: Sequence[object], block: Block | None
+    session: Session,
+    source: Source,
+    params: Sequence[object],
+    block: Block | None,
+    pending: Pending | None = None,
 ) -> Result:
     """Break rule K6: silently continue an aborted transaction block in a new key-value transaction.
 
@@ -49,10 +54,11 @@ async def _run_in_any_attempt(
     """
     while True:
         try:
-            return await _dispatch(session, source, params, block)
+            return await _dispatch(session, source, params, block, pending)
         except RetryError:
             if block is None or block.txn is None or block is not session.transactions.current:
                 raise  # COMMIT has ended it, won or lost
+            pending = None
             await block.rollback()
             block.txn = block.view = session.services.kv.begin(block.txn.age)
             block.limit_waits(block.lock_wait_us)

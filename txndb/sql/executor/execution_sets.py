@@ -35,6 +35,10 @@ Outcomes = list[tuple[int, Rows]]
 class NotASetError(Exception):
     """The executions have to run one by one."""
 
+    def __init__(self, error: Exception | None = None) -> None:
+        self.error = error
+        """The exception of the execution that has stopped the set, if any."""
+
 
 def may_run_as_set(executable: Executable) -> bool:
     """Return whether a plan inserts VALUES, or changes one row by its primary key, and has no other effects."""
@@ -119,8 +123,10 @@ class ExecutionSet:
         outcomes = []
         for run in runs:
             outcome = run.call() or await run.finish(run.call)
+            if outcome is None:
+                raise NotASetError(run.error)
             # At READ COMMITTED, an execution that finds no row would not have locked it.
-            if outcome is None or (read_committed is not None and changes_rows and not outcome.count):
+            if read_committed is not None and changes_rows and not outcome.count:
                 raise NotASetError
             outcomes.append((outcome.count, self._hold(outcome.rows)))
             await x.yield_to_loop(EXECUTION_WORK)

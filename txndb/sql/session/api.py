@@ -123,12 +123,6 @@ class Result(msgspec.Struct):
     """Whether the rows come from a BINARY cursor."""
 
 
-Outcome = Result | Exception | None
-"""The result or error of a statement that was submitted for batching with those of other sessions. None means that the
-caller must run the statement in a transaction of its own.
-"""
-
-
 def command_tag(kind: StatementKind, count: int) -> str:
     """Return the command tag of a query or DML statement."""
     return f"INSERT 0 {count}" if kind == StatementKind.INSERT else f"{kind} {count}"

@@ -17,7 +17,6 @@ from txndb.resources.scheduler import Flow
 from txndb.sql.binder.scalar.coerce import coerce
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
-from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.planner_settings import planner_settings
@@ -29,7 +28,6 @@ from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences.functions import SequenceState
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.parse import ast
-from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.blocks.block import REPEATABLE_READ, WEAK_LEVELS, Block, reading
 from txndb.sql.session.configuration.identity import Identity
@@ -97,7 +95,7 @@ class SessionContext:
         self.results = self.holdings.reservation(MemoryKind.RESULT)
         self.notices = Notices(self.holdings)
         self.timeouts = Timeouts(settings)
-        self._logged_from_us = math.inf
+        self.logged_from_us = math.inf
         """The value of `log_min_duration_statement`."""
         self.reads_only = False
         """Whether transactions are read-only by default."""
@@ -108,8 +106,6 @@ class SessionContext:
         self.may_batch = False
         """Whether the settings allow shortcuts: batches, sets and the functions of statements by key."""
         self._tracking_catalog = self.functions.catalog
-        self.has_left_by_key = False
-        """Whether the running statement was tried by key already, and has turned out to need the general executor."""
         self.committed_range_count = 0
         """The number of ranges in which the running statement has committed."""
         self.settings_version = 0
@@ -169,7 +165,7 @@ class SessionContext:
         self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
         self.timeouts = Timeouts(settings)
         logged_from_ms = int(settings.get("log_min_duration_statement"))
-        self._logged_from_us = math.inf if logged_from_ms < 0 else 1000 * logged_from_ms
+        self.logged_from_us = math.inf if logged_from_ms < 0 else 1000 * logged_from_ms
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
         self.reads_snapshots = self.isolation in WEAK_LEVELS or (
@@ -250,45 +246,6 @@ class SessionContext:
             block.txn.waits.statement_id = self.services.statements.id_of(
                 info.role_id, info.database_id, text
             )
-
-    def end_statement(
-        self,
-        text: str,
-        plan: Plan | None,
-        spent_us: int,
-        *,
-        failed: bool,
-        calls: int = 1,
-        is_streaming: bool = False,
-    ) -> StatementCounts:
-        """Record a statement in the node's statistics, and return the counts to which its rows are to be added.
-
-        If its rows or COPY data are still streaming, the caller uses `log_duration` at their end.
-        """
-        if spent_us >= self._logged_from_us and not (failed or is_streaming):
-            for _ in range(calls):
-                self.log_duration(text, spent_us)
-        info = self.info
-        statements = self.services.statements
-        counts = statements.count(
-            info.role_id,
-            info.database_id,
-            text,
-            plan,
-            spent_us if spent_us > 0 else 0,
-            failed=failed,
-            calls=calls,
-        )
-        if self.committed_range_count:
-            counts.commits += 1
-            counts.ranges += self.committed_range_count
-            self.committed_range_count = 0
-        return counts
-
-    def log_duration(self, text: str, spent_us: int) -> None:
-        """Log a successful statement if it has taken at least `log_min_duration_statement`."""
-        if spent_us >= self._logged_from_us:
-            self.services.statements.log_duration(text, spent_us)
 
     def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
         """Build the context of a statement that runs inside a function or trigger. It keeps the outer statement's start

@@ -64,8 +64,6 @@ class Guard:
         self._interrupt_taskless: Callable[[TxndbError], None] | None = None
         """The function that interrupts a statement without a task, which is in a batch or the admission queue."""
         self._taskless_timer: asyncio.TimerHandle | None = None
-        self.taskless_since_s = 0.0
-        """The event loop's time when that statement began, or 0 if it has no statement timeout."""
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
@@ -109,19 +107,19 @@ class Guard:
         self.began_us = self._wall_us()
         return True
 
-    def begin_without_task(self, interrupt: Callable[[TxndbError], None]) -> None:
+    def begin_without_task(self, interrupt: Callable[[TxndbError], None]) -> float:
         """Note that a statement is starting without a task, and start its timeout. A cancel or a timeout will call
-        `interrupt`.
+        `interrupt`. Return the `since_s` for a `run` that continues it.
         """
         self._pending_cancel = None
         self.began_us = self._wall_us()
         self._interrupt_taskless = interrupt
-        self.taskless_since_s = 0.0
         if self._context.timeouts.statement_s and (timeout := self.running_timeout()) is not None:
             loop = asyncio.get_running_loop()
             left_s, error = timeout
-            self.taskless_since_s = loop.time()
             self._taskless_timer = loop.call_later(left_s, interrupt, error)
+            return loop.time()
+        return 0.0
 
     def end_without_task(self) -> None:
         self._interrupt_taskless = None

@@ -9,8 +9,7 @@ A `Session` is made of these parts:
 | `Transactions` | the current transaction, and the state that begins and ends with it |
 | `Guard` | admission control, cancellation and timeouts of the running statement |
 | `Router` | the route of each statement |
-| `AtOnce` | running a statement of a transaction block without a task, if it need not wait |
-| `Submitter` | running a statement in a batch with those of other sessions |
+| `Starter` | running a statement without a task: at once, or in a batch with those of other sessions |
 | `BackendStatus` | the status that other sessions see, as in pg_stat_activity |
 | `Planner`, `QueryRunner` | planning and running queries and DML; they have no state |
 
@@ -23,7 +22,7 @@ concurrently.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, Protocol
@@ -42,6 +41,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.configuration.settings import MESSAGE_LEVELS
 from txndb.sql.session.configuration.timeouts import Bound
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.ending import end_statement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.monitoring.backend_status import BackendStatus
 from txndb.sql.session.parameters import FunctionParameters
@@ -60,9 +60,10 @@ from txndb.sql.session.running.destinations import ToResult
 from txndb.sql.session.running.runner import QueryRunner, inner_source, inner_statement
 from txndb.sql.session.running.streaming import StoredResult
 from txndb.sql.session.shared.services import SYNTAX_TEXT_MAX
-from txndb.sql.session.shortcuts.at_once import AtOnce
-from txndb.sql.session.shortcuts.batching.submitter import Submitter
+from txndb.sql.session.shortcuts.at_once import keyed_result
+from txndb.sql.session.shortcuts.pending import Pending, Stage
 from txndb.sql.session.shortcuts.routing import Route, Router
+from txndb.sql.session.shortcuts.starter import Starter
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
 from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.transactions import Transactions
@@ -105,9 +106,8 @@ class Session:
         self.runner = QueryRunner(self.planner, self.transactions)
         self.to_client = ToResult(self.guard)
         """The `Destination` that receives the rows of the client's statements and returns them in a `Result`."""
-        self.submitter = Submitter(self.planner, self.transactions, self.guard)
-        self.router = Router(self.planner, self.transactions, self.guard, self.submitter)
-        self.at_once = AtOnce(self.planner, self.transactions, self.guard)
+        self.router = Router(self.planner, self.transactions, self.guard)
+        self.starter = Starter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
         self.parameters = context.parameters
@@ -226,8 +226,6 @@ class Session:
 
     async def fail(self, error: TxndbError) -> None:
         """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
-        self.submitter.forget()
-        self.at_once.forget()
         await self.transactions.fail(error)
 
     async def close(self) -> None:
@@ -236,9 +234,8 @@ class Session:
         self.prepared.clear()
         self.notices.clear()
         self.services.sessions.here.pop(self.backend_status, None)
-        self.at_once.forget()
         try:
-            await self.submitter.close()
+            await self.starter.close()
             await self.transactions.end()
         finally:
             self.context.locks.close()
@@ -258,11 +255,10 @@ class Session:
         self.backend_status.query = sql
         source = make_source(self.services, sql, lift=not params)
         route = self.router.route(source)
-        if route is Route.BATCH and (result := await self.submitter.run(source, params)):
-            return result
-        if route is Route.IN_BLOCK and (result := self.at_once.run(source, params)):
-            return result
-        return await self.run(source, params)
+        if route is Route.GENERAL:
+            return await self.run(source, params)
+        outcome = await self.starter.run(Pending(route, source, params))
+        return await self.resume(outcome) if isinstance(outcome, Pending) else outcome
 
     def announce_query(self, sql: str) -> Source | None:
         """Show a simple query as the session's statement, and return its source for `Router.route`.
@@ -285,60 +281,62 @@ class Session:
         self.backend_status.query = prepared.text
         return prepared.source
 
-    def run_at_once(
-        self, source: Source, params: Sequence[Datum], prepared: PreparedStatement | None
-    ) -> Result | None:
-        """Run a statement whose route is IN_BLOCK, unless it has to wait. Then the next request must be to run it."""
-        queries = self.queries
-        if prepared is not None and (queries.portals or queries.cursors):
-            queries.close_portal("")
-        result = self.at_once.run(source, params)
-        if prepared is not None and result is not None:
-            queries.finished = prepared, result
-        return result
-
     def run(self, source: Source, params: Sequence[Datum]) -> Awaitable[Result]:
         """Run one statement without a portal."""
-        if self.at_once.unfinished is not None or self.at_once.has_left_queue:
-            return self._continue(source, params)
-        return self._run_guarded(self._run(source, params), source)
-
-    async def _continue(self, source: Source, params: Sequence[Datum]) -> Result:
-        """Run the rest of a statement that `at_once` has begun."""
-        since_s = self.guard.taskless_since_s if self.at_once.has_left_queue else 0.0
-        try:
-            return await self.guard.run(self._run(source, params), since_s, is_continuation=True, ends=True)
-        finally:
-            self.at_once.forget()
+        return self.guard.run(self._run(source, params), new=source)
 
     async def run_prepared(self, prepared: PreparedStatement, params: Sequence[Datum]) -> Result:
         """Do the work of Bind and Execute in one step, without creating the unnamed portal."""
-        self.queries.close_portal("")
+        return await self.resume(Pending(Route.GENERAL, prepared.source, params, prepared))
+
+    async def resume(self, pending: Pending) -> Result:
+        """Run the rest of a statement that `Starter` has handed back, in the caller's task.
+
+        It keeps its start time, its wound-wait priority and the sequence values that it has drawn.
+        """
+        transactions = self.transactions
+        prepared = pending.prepared
+        is_new = pending.stage is Stage.NEW
         result = None
         try:
-            result = await self.run(prepared.source, params)
+            if prepared is not None:
+                self.queries.close_portal("")
+            if prepared is not None and pending.max_rows and pending.error is None:
+                portal = self.bind("", prepared.name, pending.params)
+                work = self._run_portal(portal, pending.max_rows, final=True)
+            else:
+                work = self._run(pending.source, pending.params, pending=pending)
+            transactions.inherited_age = pending.age
+            result = await self.guard.run(
+                work,
+                pending.since_s,
+                is_continuation=not is_new,
+                new=pending.source if is_new else None,
+                ends=pending.stage is Stage.ADMITTED,
+            )
             return result
         finally:
-            if self.transactions.current is not None:
+            transactions.inherited_age = None
+            if pending.mark is not None:  # `end_statement` is not reached if the guard refuses to continue.
+                pending.mark.release()
+            if pending.max_rows:
+                self.queries.end()  # The portal ends with its autocommit transaction.
+            elif prepared is not None and transactions.current is not None:
                 self.queries.finished = prepared, result
 
-    def _run_guarded(
-        self, work: Coroutine[Any, Any, Result], source: Source, since_s: float = 0.0
-    ) -> Awaitable[Result]:
-        """Run a statement under admission control, cancellation and timeouts.
-
-        A statement that a batch has handed back keeps its start time and its wound-wait priority.
-        """
-        if self.submitter.unbatched is None:
-            return self.guard.run(work, since_s, new=source)
-        return self.submitter.run_alone(work)
-
     async def _run(
-        self, source: Source, params: Sequence[Datum], portal: Portal | None = None, max_rows: int = 0
+        self,
+        source: Source,
+        params: Sequence[Datum],
+        portal: Portal | None = None,
+        max_rows: int = 0,
+        *,
+        pending: Pending | None = None,
     ) -> Result:
         """Run one statement in the current transaction, if any.
 
-        With a `portal`, it is a query that returns its first `max_rows` rows and stays open.
+        With a `portal`, it is a query that returns its first `max_rows` rows and stays open. `pending` has what a
+        shortcut has done for it so far.
         """
         block = self.transactions.current
         result = None
@@ -351,7 +349,7 @@ class Session:
             if block is not None and block.state.has_failed:
                 self.check_allowed_after_failure(source)
             if portal is None:
-                result = await self.dispatch(source, params, block)
+                result = await self.dispatch(source, params, block, pending)
             else:
                 await self.runner.open_portal(portal, block, max_rows)
                 result = await self._read_more(portal, max_rows)
@@ -365,37 +363,31 @@ class Session:
             too_deep = sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
             raise (too_deep if block is None else await self.transactions.failed(too_deep)) from None
         finally:
-            self._record_statistics(source, began_us, result)
+            spent_us = self.services.wall_us() - began_us
+            end_statement(self.context, source, spent_us, () if result is None else (result,))
 
-    def _record_statistics(self, source: Source, began_us: int, result: Result | None) -> None:
-        """Record a finished statement in the node's statistics. `result` is None if it failed."""
-        context = self.context
-        wall_us = self.services.wall_us
-        stream = None if result is None else result.copy or result.rest
-        counts = context.end_statement(
-            source.text,
-            source.plan,
-            wall_us() - began_us,
-            failed=result is None,
-            is_streaming=stream is not None,
-        )
-        if stream is not None:
-            stream.on_success = lambda: context.log_duration(source.text, wall_us() - began_us)
-        if result is None:
-            return
-        if result.columns is not None:
-            counts.rows += len(result.rows)
-            if result.rest is not None:
-                result.rest.counts = counts
-        elif (written := result.tag.rpartition(" ")[2]).isdigit():
-            counts.rows += int(written)
-
-    def dispatch(self, source: Source, params: Sequence[Datum], block: Block | None) -> Awaitable[Result]:
-        """Run a statement for the client, in `block` or in a transaction of its own."""
-        if self.at_once.unfinished is not None and block is not None:
-            return self.at_once.finish(
-                source, block, partial(self.runner.run, source, params, block, self.to_client)
+    async def _continue_by_key(self, pending: Pending, block: Block | None) -> Result:
+        """Continue a statement by key that had to wait. If it gives up, the general executor runs it from the start."""
+        keyed = pending.keyed
+        assert keyed is not None and block is not None and block.catalog is not None
+        block.catalog.name_types()
+        outcome = await keyed.finish()
+        if outcome is None:
+            return await self.runner.run(
+                pending.source, pending.params, block, self.to_client.for_general_executor()
             )
+        block.check_lease()
+        return keyed_result(pending.source, keyed, outcome)
+
+    def dispatch(
+        self, source: Source, params: Sequence[Datum], block: Block | None, pending: Pending | None = None
+    ) -> Awaitable[Result]:
+        """Run or continue a statement for the client, in `block` or in a transaction of its own."""
+        if pending is not None:
+            if pending.error is not None:
+                raise pending.error
+            if pending.keyed is not None:
+                return self._continue_by_key(pending, block)
         if self.services.plans.get(source.text) is None:
             node = self.planner.node(source)
             if not isinstance(node, PLANNED):
@@ -439,7 +431,7 @@ class Session:
                 since_s = asyncio.get_running_loop().time()
                 source, statements = await self.guard.run(interruptible(partial(self._parse_simple, sql)))
             if statements is None or len(statements) == 1:
-                yield await self._run_guarded(self._run_last(source), source, since_s)
+                yield await self.guard.run(self._run_last(source), since_s, new=source)
             elif statements:
                 async for result in self._run_script(sql, statements, since_s):
                     yield result
@@ -672,11 +664,7 @@ class Session:
             raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{portal}" does not exist')
         self.backend_status.query = open_portal.prepared.text
         work = self._run_portal(open_portal, max_rows, final=final)
-        return await (
-            self.guard.run(work)
-            if open_portal.readable
-            else self._run_guarded(work, open_portal.prepared.source)
-        )
+        return await self.guard.run(work, new=None if open_portal.readable else open_portal.prepared.source)
 
     async def _run_cursor(self, name: str, max_rows: int) -> Result:
         if self.status == "E":

@@ -1,6 +1,6 @@
 """Undoes what a statement has done to its session, so that it can run again.
 
-A statement runs again after a conflict (rules K6, K11), or after a batch or a set has given it up. Its writes and
+A statement runs again after a conflict (rules K6, K11), or after a shortcut has given it up. Its writes and
 settings are undone by the end of its transaction, or by a savepoint (`Execution`).
 """
 
@@ -12,27 +12,41 @@ from txndb.sql.session.context import SessionContext
 class StatementMark:
     """The state of a session before a statement.
 
-    `is_shortcut` means that the statement is tried in a batch or a set. Its next run then gets the same values from
-    sequences, so that the shortcut leaves no gaps. The caller ends that with `SequenceState.stop_recording`.
+    `is_shortcut` means that the statement is tried in a shortcut, where it cannot take advisory locks. If it also
+    `uses_sequences`, its next run gets the same values from them until `release`, so that the shortcut leaves no gaps.
     """
 
-    __slots__ = ("_advisory_counts", "_context", "_is_shortcut", "_notice_count")
+    __slots__ = ("_advisory_counts", "_context", "_drawn_count", "notice_count", "owns_recording")
 
-    def __init__(self, context: SessionContext, *, is_shortcut: bool = False) -> None:
+    def __init__(
+        self, context: SessionContext, *, is_shortcut: bool = False, uses_sequences: bool = True
+    ) -> None:
         self._context = context
-        self._is_shortcut = is_shortcut
-        self._notice_count = len(context.notices)
-        self._advisory_counts = context.locks.session_counts()
-        if is_shortcut:
-            context.sequences.record()
+        self.notice_count = len(context.notices)
+        self._advisory_counts = None if is_shortcut else context.locks.session_counts()
+        self._drawn_count: int | None = None
+        """How many sequence values had been recorded, or None if the statement's values are not repeated."""
+        self.owns_recording = False
+        """Whether this mark has begun to record sequence values, unlike one inside another shortcut."""
+        if is_shortcut and uses_sequences:
+            drawn_count = context.sequences.record()
+            self.owns_recording = drawn_count is None
+            self._drawn_count = drawn_count or 0
 
     def undo_in_memory(self) -> None:
-        """Undo all that needs no request. That is enough for a statement that cannot take advisory locks."""
-        self._context.notices.truncate(self._notice_count)
-        if self._is_shortcut:
-            self._context.sequences.rewind()
+        """Undo all that needs no request. That is enough for a shortcut."""
+        self._context.notices.truncate(self.notice_count)
+        if self._drawn_count is not None:
+            self._context.sequences.rewind(self._drawn_count)
 
     async def undo(self) -> None:
         """Drop the statement's notices, and release the session-level advisory locks that it has taken."""
         self.undo_in_memory()
-        await self._context.locks.restore_session_counts(self._advisory_counts)
+        if self._advisory_counts is not None:
+            await self._context.locks.restore_session_counts(self._advisory_counts)
+
+    def release(self) -> None:
+        """Note that the statement will not run again."""
+        if self.owns_recording:
+            self.owns_recording = False
+            self._context.sequences.stop_recording()

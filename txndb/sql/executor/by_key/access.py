@@ -7,7 +7,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from txndb.errors import TxndbError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.executor.codegen import Batch, Row, Rows
 from txndb.sql.executor.context import Bindings
@@ -15,6 +14,9 @@ from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.scans.scan_spec import Program
 from txndb.txn.api import Lock, ScanOptions, Span
 from txndb.txn.upgrades import UpgradeHistory
+
+CALLS_MAX: Final = 12
+"""The general executor takes over after this many calls of a function, as when each call makes another random key."""
 
 Values = list[bytes | None]
 
@@ -25,10 +27,6 @@ class ValuesNeededError(Exception):
 
 class NeedsExecutorError(Exception):
     """The statement is unusual, so the general executor has to run it."""
-
-
-REASONS_TO_LEAVE: Final = (NeedsExecutorError, TxndbError, RecursionError)
-"""After one of these exceptions from a function, the general executor runs the statement."""
 
 
 class IndexInfo(msgspec.Struct, frozen=True, eq=False):

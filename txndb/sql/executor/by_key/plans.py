@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
-from txndb.errors import TxndbError
+from txndb.errors import ignoring_expected_errors
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.readset import LookupKey
@@ -51,7 +52,8 @@ def compile_by_key(
     leaf = _leaf_of(ph.rows_of(root))
     if leaf is None or _must_be_evaluated_once(plan, leaf):
         return None
-    try:
+    # The executor reports an error, if the statement gets that far.
+    with suppress(UnsupportedPlanError), ignoring_expected_errors():
         rows = RowsCompiler(table_codec(catalog, leaf.table) if isinstance(leaf, ph.IndexScan) else None)
         may_be_batched = not _uses_reference_table(plan, uses, catalog)
         if isinstance(operator, Operator):
@@ -60,11 +62,7 @@ def compile_by_key(
         if not _writes_by_key(plan, root, operator, catalog):
             return None
         return _dml(root, operator, rows, catalog, uses, may_be_batched=may_be_batched)
-    except (
-        UnsupportedPlanError,
-        TxndbError,
-    ):  # The executor reports the error, if the statement gets that far.
-        return None
+    return None
 
 
 def _query(

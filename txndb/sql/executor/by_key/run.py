@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn, cast
+from typing import Any, NoReturn, cast
 
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import is_bridged
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.executor.by_key.access import (
-    REASONS_TO_LEAVE,
+    CALLS_MAX,
     IndexInfo,
     LockedRow,
     NeedsExecutorError,
@@ -36,9 +36,6 @@ from txndb.sql.executor.read_committed import RestartStatementError, StatementVi
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, LockMark, ReadView, ScanOptions, Snapshot, Span, Txn
 from txndb.txn.coordinator import Transaction
-
-CALLS_MAX: Final = 12
-"""The general executor takes over after this many calls of a function, as when each call makes another random key."""
 
 KeyedView = Txn | Snapshot | StatementView
 
@@ -56,6 +53,7 @@ class KeyedRun:
         "_view",
         "_work",
         "env",
+        "error",
         "new_rows",
         "params",
     )
@@ -77,6 +75,8 @@ class KeyedRun:
         self.params = params
         self.env = env
         self.new_rows: Rows | None = None
+        self.error: Exception | None = None
+        """The exception that the function has raised. If `finish` gives up, it must reach `leave_shortcut`."""
         self._block = block
         self._txn: Transaction = txn  # type: ignore[assignment]
         """None for a snapshot, in which no function that locks is run."""
@@ -94,7 +94,10 @@ class KeyedRun:
         self._fetch = None
         try:
             outcome = self._plan.run(self)
-        except (ValuesNeededError, *REASONS_TO_LEAVE):
+        except ValuesNeededError:
+            return None
+        except Exception as error:  # noqa: BLE001 - see `error`
+            self.error = error
             return None
         plan = self._plan
         if plan.scan_target is not None:

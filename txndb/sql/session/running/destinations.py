@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import copy
+
 from txndb.sql.executor.spill.stores import RowStore, as_list
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, command_tag
@@ -23,11 +25,18 @@ class ToResult(Destination[Result]):
         self.takes_arrow = False
         """Whether the caller also accepts rows in Arrow's columnar format (`ArrowRows`)."""
         self._guard = guard
+        self._tries_by_key = True
+
+    def for_general_executor(self) -> ToResult:
+        """Return the same destination for a statement whose function by key has given it up already."""
+        destination = copy(self)
+        destination._tries_by_key = False
+        return destination
 
     async def receive(self, execution: Execution) -> Result:
         executable = execution.executable
         if not (self.streams and executable.may_be_long and execution.may_stay_open):
-            count, rows = await execution.run_to_end()
+            count, rows = await execution.run_to_end(tries_by_key=self._tries_by_key)
             tag = command_tag(executable.kind, count)
             if self.streams and type(rows) is RowStore:
                 return Result(tag, execution.columns, rest=StoredResult(tag, rows, self._guard))

@@ -18,7 +18,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar, cast
 
-from txndb.errors import InternalError, LockTimeoutError, TxndbError
+from txndb.errors import LockTimeoutError
 from txndb.primitives.datum import Datum
 from txndb.sql.executor.by_key.run import KeyedView
 from txndb.sql.executor.codegen import Row
@@ -31,7 +31,9 @@ from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.blocks.block import ERRORS_WITHOUT_DATA, Block, SavepointMark
+from txndb.sql.session.ending import leave_shortcut
 from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
+from txndb.sql.session.shared.shortcut_exits import Shortcut
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 
@@ -48,6 +50,16 @@ class Destination(ABC, Generic[T]):
     @abstractmethod
     async def receive(self, execution: Execution) -> T:
         """Run `execution` and consume its rows. This is called again if the transaction is retried."""
+
+
+def begin_locking(block: Block, executable: Executable) -> None:
+    """Check that a transaction may run a plan that locks or writes (invariant 1), and prepare it for that."""
+    plan = executable.plan
+    # A volatile function is refused only if it does write.
+    if plan.locks and (block.txn is None or block.writes_refused or block.state.has_only_read):
+        block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
+    if executable.locked_references:
+        block.bypass_cache(executable.locked_references, writes=executable.writes_references)
 
 
 class Execution:
@@ -77,15 +89,8 @@ class Execution:
         self.exec_context = exec_context
         exec_context.params = executable.parameters(values) if plan.outer_count else values
         self.block = block
-        # A volatile function is refused only if it does write.
-        if (
-            plan.locks
-            and executes
-            and (block.txn is None or block.writes_refused or block.state.has_only_read)
-        ):
-            block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
-        if executable.locked_references and executes:
-            block.bypass_cache(executable.locked_references, writes=executable.writes_references)
+        if executes and (plan.locks or executable.locked_references):
+            begin_locking(block, executable)
         if block.own_ddl and block.must_lock_reads(plan):
             self._lock_all_reads()
         self._may_restart = plan.skips_locked or (
@@ -111,10 +116,9 @@ class Execution:
             return self._run_in_subtransaction(work)
         return self._run_with_restarts(work, None)  # It locks all of its rows before it changes anything.
 
-    def run_to_end(self) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
+    def run_to_end(self, *, tries_by_key: bool = True) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
         """Run the whole statement, by its function if it accesses rows by key. Return its row count and its rows."""
-        context = self.transactions.context
-        if may_run_by_key(context, self.block, self.executable) and not context.has_left_by_key:
+        if tries_by_key and may_run_by_key(self.transactions.context, self.block, self.executable):
             return self._run_by_key()
         return self.run(self.executable.run)
 
@@ -129,7 +133,7 @@ class Execution:
             outcome = keyed.call() or await keyed.finish()
             return await self.run(self.executable.run) if outcome is None else (outcome.count, outcome.rows)
         finally:
-            keyed.close()
+            keyed.mark.release()
 
     def run_step(self, step: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
         """Run a part of an INSERT whose rows arrive in parts, as in COPY."""
@@ -139,16 +143,21 @@ class Execution:
     async def try_as_set(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T | None:
         """Run a set of executions through `work`. If it fails or would have to wait, undo it and return None."""
         txn = self.block.write_txn(self.executable.kind)
-        mark = StatementMark(self.transactions.context, is_shortcut=True)
+        context = self.transactions.context
+        mark = StatementMark(context, is_shortcut=True)
         with self.transactions.subtransaction(self.block) as savepoint:
             try:
                 with txn.nowait_scope():
-                    return await self.executable.enter(self.exec_context, work)
-            except (TxndbError, NotASetError, RestartStatementError, RecursionError) as error:
-                if isinstance(error, InternalError):
-                    raise  # Running the statements one by one would hide a bug of the set.
+                    outcomes = await self.executable.enter(self.exec_context, work)
+                if len(context.notices) > mark.notice_count:
+                    raise NotASetError  # They may be repeated, and each belongs before its result.
+                return outcomes
+            except NotASetError as refusal:
+                leave_shortcut(context, Shortcut.SET, refusal.error or refusal)
+            except Exception as error:
                 if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
                     raise
+                leave_shortcut(context, Shortcut.SET, error)
             await self._undo(mark, savepoint)
             await txn.release_unused_locks(savepoint.locks)
             return None

@@ -10,13 +10,16 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.by_key.access import Outcome
+from txndb.sql.executor.by_key.access import NeedsExecutorError, Outcome
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.context import StatementState
 from txndb.sql.executor.executable import Executable
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.ending import leave_shortcut
+from txndb.sql.session.shared.shortcut_exits import Shortcut
+from txndb.sql.session.undo import StatementMark
 
 T = TypeVar("T")
 
@@ -43,9 +46,9 @@ def without_pauses(context: SessionContext, work: Callable[[], T]) -> T:
 
 
 class KeyedExecution:
-    """Call `call`, then `finish` if that returns None, and `close` after the statement has ended either way."""
+    """Call `call`, then `finish` if that returns None, and release `mark` after the statement has ended either way."""
 
-    __slots__ = ("_context", "_drawn_count", "_notice_count", "_run", "executable")
+    __slots__ = ("_context", "_run", "executable", "mark")
 
     def __init__(
         self,
@@ -60,9 +63,7 @@ class KeyedExecution:
         self._context = context
         self.executable = executable
         self._run = KeyedRun(executable.by_key, values, context.env, block, block.txn, view, work)
-        self._notice_count = len(context.notices)
-        self._drawn_count = context.sequences.record() if executable.plan.has_effects else 0
-        """How many sequence values were recorded before, or None if this execution has begun to record them."""
+        self.mark = StatementMark(context, is_shortcut=True, uses_sequences=executable.plan.has_effects)
 
     def call(self) -> Outcome | None:
         """Run the statement if that needs no request and no wait."""
@@ -71,20 +72,13 @@ class KeyedExecution:
 
     async def finish(self) -> Outcome | None:
         """Run the statement to its end. Return None if the general executor has to run it from the start."""
-        context = self._context
         outcome = await self._run.finish(self._call_again)
         if outcome is None:
-            context.notices.truncate(self._notice_count)
-            if self.executable.plan.has_effects:
-                context.sequences.rewind(self._drawn_count or 0)
+            leave_shortcut(self._context, Shortcut.BY_KEY, self._run.error or NeedsExecutorError(), self.mark)
         return outcome
 
     def _call_again(self) -> Outcome | None:
-        if len(self._context.notices) > self._notice_count:  # The call might repeat them.
+        if len(self._context.notices) > self.mark.notice_count:  # The call might repeat them.
             self._run.leave()
             return None
         return self.call()
-
-    def close(self) -> None:
-        if self._drawn_count is None:
-            self._context.sequences.stop_recording()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from itertools import pairwise
+from itertools import pairwise, product
 from typing import Final
 
 import msgspec
@@ -25,6 +25,7 @@ from txndb.sql.catalog.virtual import ClusterStatements
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.shared.abort_causes import AbortCause
 from txndb.sql.session.shared.redaction import fingerprint, for_log, with_short_lists
+from txndb.sql.session.shared.shortcut_exits import ExitReason, Shortcut
 from txndb.sql.types.context import ScanCounts
 from txndb.txn.tracing import StatementTrace
 
@@ -78,6 +79,7 @@ class Statements:
         self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
         """The transactions that have ended, by database id."""
         self.aborts = dict.fromkeys(AbortCause, 0)
+        self.shortcut_exits = dict.fromkeys(product(Shortcut, ExitReason), 0)
         self.retry_count = 0
         """The number of aborted transactions that the server has run again by itself."""
         self.scans: ScanCounts = defaultdict(int)
@@ -202,6 +204,10 @@ class Statements:
             **{
                 labeled("txndb_transaction_aborts_total", cause=cause): count
                 for cause, count in self.aborts.items()
+            },
+            **{
+                labeled("txndb_shortcut_exits_total", shortcut=shortcut, reason=reason): count
+                for (shortcut, reason), count in self.shortcut_exits.items()
             },
             **self._latency.samples("txndb_statement_duration_seconds"),
             **self.commit_latency.samples("txndb_commit_duration_seconds"),

@@ -8,9 +8,10 @@ from typing import Protocol
 
 from txndb.errors import TxndbError
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, Outcomes, may_run_as_set
+from txndb.sql.executor.execution_sets import ExecutionSet, Outcomes, may_run_as_set
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.ending import end_statement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.planning.source import Source
@@ -73,12 +74,11 @@ async def _run_as_set(
         results = await session.runner.run(source, parameters[0], session.transactions.current, destination)
     except TxndbError as error:
         session.planner.locate(source, error)
-        context.end_statement(source.text, source.plan, wall_us() - began_us, failed=True)
+        end_statement(context, source, wall_us() - began_us, results=())
         raise await session.transactions.failed(error) from None
     if results:
         mean_us = (wall_us() - began_us) // len(results)
-        counts = context.end_statement(source.text, source.plan, mean_us, failed=False, calls=len(results))
-        counts.rows += destination.row_count
+        end_statement(context, source, mean_us, results)
     return results
 
 
@@ -88,7 +88,6 @@ class _ToResults(Destination[list[Result]]):
     def __init__(self, source: Source, parameters: Parameters) -> None:
         self._source = source
         self._parameters = parameters
-        self.row_count = 0
 
     async def receive(self, execution: Execution) -> list[Result]:
         executable = execution.executable
@@ -99,21 +98,14 @@ class _ToResults(Destination[list[Result]]):
         context.label_locks(execution.block, self._source.text)
 
         async def run_set() -> Outcomes:
-            notice_count = len(context.notices)
             values_of = partial(self._source.values, executable)
             values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
             by_key = may_run_by_key(context, execution.block, executable)
-            outcomes = await ExecutionSet(executable, x, values).run(may_run_by_key=by_key)
-            if (
-                len(context.notices) > notice_count
-            ):  # They may be repeated, and each belongs before its result.
-                raise NotASetError
-            return outcomes
+            return await ExecutionSet(executable, x, values).run(may_run_by_key=by_key)
 
         outcomes = await execution.try_as_set(run_set)
         if outcomes is None:
             return []
         counts = [count for count, _ in outcomes]
-        self.row_count = sum(counts)
         tags = {count: command_tag(executable.kind, count) for count in dict.fromkeys(counts)}
         return [Result(tags[count], execution.columns, rows) for count, rows in outcomes]

@@ -1,7 +1,7 @@
 """Decides the route of a client's statement: the general one, or one of three shortcuts with the same results.
 
 The decision is the same for the simple and the extended query protocol. A batch or a set may still give a statement up.
-It is then undone, and runs on the general route. `txndb.batch_statements = off` disables all shortcuts.
+It is then undone, and runs by itself. `txndb.batch_statements = off` disables all shortcuts.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.shortcuts.batching.submitter import Submitter
 from txndb.sql.session.transactions import Transactions
 
 STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
@@ -29,10 +28,10 @@ class Route(enum.Enum):
     """The ways in which a session runs a statement."""
 
     BATCH = enum.auto()
-    """An autocommit statement by key shares a transaction with those of other sessions (`Submitter.submit`)."""
+    """An autocommit statement by key shares a transaction with those of other sessions (`Starter.start`)."""
     IN_BLOCK = enum.auto()
     """A statement that begins, continues or commits a transaction block without being planned runs without a portal
-    (`Session.run_at_once`, and else `Session.run` or `Session.run_prepared`).
+    (`Starter.start`, and `Session.resume` if it has to wait).
     """
     SET = enum.auto()
     """Consecutive executions of a DML statement by key share their requests (`pipelines.run`)."""
@@ -43,13 +42,10 @@ class Route(enum.Enum):
 class Router:
     """Chooses the routes of one session's statements."""
 
-    def __init__(
-        self, planner: Planner, transactions: Transactions, guard: Guard, submitter: Submitter
-    ) -> None:
+    def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
         self._planner = planner
         self._transactions = transactions
         self._guard = guard
-        self._submitter = submitter
         self._context = transactions.context
         self._services = self._context.services
 
@@ -59,7 +55,7 @@ class Router:
         `is_pipelined` means that no Sync follows it, so its transaction stays open for further statements.
         """
         block = self._transactions.current
-        if not self._context.may_batch or self._submitter.unbatched is not None:
+        if not self._context.may_batch:
             return Route.GENERAL
         if block is not None and block.state.has_failed:
             return Route.GENERAL

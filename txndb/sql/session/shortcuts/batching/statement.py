@@ -15,9 +15,8 @@ from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.catalog.leases import Age
-from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.by_key.access import (
-    REASONS_TO_LEAVE,
+    CALLS_MAX,
     IndexInfo,
     LockedRow,
     NeedsExecutorError,
@@ -27,9 +26,9 @@ from txndb.sql.executor.by_key.access import (
     ValuesNeededError,
 )
 from txndb.sql.executor.codegen import Rows
-from txndb.sql.executor.executable import Executable
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.running.keyed import without_pauses
+from txndb.sql.session.shared.shortcut_exits import exit_reason
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 from txndb.txn.api import Lock, ScanOptions, Span, existence_key_of
@@ -37,8 +36,6 @@ from txndb.txn.buffer.memtable import bytes_of
 
 WRITE_BYTES_MAX: Final = 64 * 1024
 """A statement that writes more runs unbatched, because it would gain nothing and delay the rest of its batch."""
-CALLS_MAX: Final = 12
-"""A statement runs unbatched after this many calls of its function, as when each call makes another random key."""
 
 
 class Holder(Protocol):
@@ -83,8 +80,6 @@ class BatchedStatement:
     __slots__ = (
         "_calls",
         "_client_params",
-        "_mark",
-        "_notice_count",
         "_read",
         "age",
         "attempts",
@@ -95,6 +90,7 @@ class BatchedStatement:
         "executable",
         "holder",
         "interruption",
+        "mark",
         "mode",
         "new_rows",
         "no_wound",
@@ -109,13 +105,17 @@ class BatchedStatement:
     def __init__(
         self,
         transactions: Transactions,
-        catalog: Catalog,
-        executable: Executable,
         source: Source,
         params: Sequence[Datum],
         on_end: EndCallback,
     ) -> None:
+        """The statement must just have been given the route BATCH."""
         self.context = context = transactions.context
+        catalog = context.services.leases.current_catalog()
+        assert catalog is not None and source.keyed_plan is not None
+        stamp, _, executable = source.keyed_plan
+        assert stamp is catalog.stamp
+        source.plan = executable.plan
         self.env = context.env
         self.catalog = catalog
         self.executable = executable
@@ -135,15 +135,14 @@ class BatchedStatement:
         self.mode = Lock.NONE
         """The lock mode for the `wanted` keys. KEY_SHARE asks for `Txn.lock_parents`."""
         self._calls = 0
-        self._notice_count = len(context.notices)
-        self._mark = StatementMark(context, is_shortcut=True) if executable.plan.has_effects else None
+        self.mark = StatementMark(context, is_shortcut=True, uses_sequences=executable.plan.has_effects)
 
     # --- running
 
     def start(self) -> None:
         """Run the statement from its beginning until it needs keys."""
         if self._calls:
-            self.undo()
+            self.mark.undo_in_memory()
         self._calls = 0
         self.result: Outcome | None = None
         self.new_rows: Rows | None = None
@@ -168,7 +167,7 @@ class BatchedStatement:
         self._calls += 1
         try:
             if (
-                self._calls > CALLS_MAX or len(self.context.notices) > self._notice_count
+                self._calls > CALLS_MAX or len(self.context.notices) > self.mark.notice_count
             ):  # It might repeat them.
                 raise NeedsExecutorError
             if executable.handles_large_values:
@@ -183,16 +182,10 @@ class BatchedStatement:
         except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.error = error
 
-    def undo(self) -> None:
-        """Abandon the current execution."""
-        self.wanted = None
-        self.context.notices.truncate(self._notice_count)
-        if self._mark is not None:
-            self._mark.undo_in_memory()
-
     @property
     def must_run_alone(self) -> bool:
-        return isinstance(self.error, REASONS_TO_LEAVE)
+        """Whether it has failed in a way that is left to the general route, unlike an internal error."""
+        return self.error is not None and exit_reason(self.error) is not None
 
     # --- the access to the data (`KeyAccess`)
 
