@@ -1,7 +1,7 @@
 """One client connection: an asyncio task that answers the client's pgwire messages in order.
 
-It follows the PostgreSQL 15 documentation, 55.2 "Message Flow" (start-up, simple and extended query, COPY,
-termination), and leaves SQL to the session.
+It follows the PostgreSQL 15 documentation, 55.2 "Message Flow" (simple and extended query, termination). It leaves the
+login to `greeter`, the data of COPY to `copying`, and SQL to the session.
 
     socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
@@ -25,9 +25,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
@@ -48,31 +47,27 @@ from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.primitives.datum import Datum
-from txndb.resources.limits import NodeLimits
-from txndb.server.pg.contract import HandOver, NewSession, WireTimeout
+from txndb.server.pg.contract import HandOver, WireTimeout
+from txndb.server.pg.copying import exchange_copy
 from txndb.server.pg.fastpath import FastPath
-from txndb.server.pg.login import Handshake
+from txndb.server.pg.greeter import Greeter, GreeterServer
 from txndb.server.pg.pipelines import Executions, take_executions
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.startup import (
-    NEWEST_PROTOCOL_MINOR,
     error_response,
-    greeting,
-    ignored_options_warning,
     notice_response,
-    session_options,
     too_many_clients,
     tune_socket,
-    wants_replication,
 )
 from txndb.server.pg.statements import RecentStatements, Statement
-from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
+from txndb.server.pg.stream import OUT_BYTES_FLUSH, ClientMessage, GoneError, PgStream
 from txndb.sql.bridge import CannotWaitError, bridged, interruptible
+from txndb.sql.catalog.activity import Connection
 from txndb.sql.commands import replication
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.replication.commands import StartReplication, is_command
-from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
+from txndb.sql.session.api import Notice, Result
 from txndb.sql.session.function_calls import prepare_call
 from txndb.sql.session.parameter_domains import checked_for_bind
 from txndb.sql.session.queries.prepared import PreparedStatement
@@ -81,8 +76,6 @@ from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.pending import Pending
 from txndb.sql.session.shortcuts.routing import Route
 
-OUT_BYTES_FLUSH: Final = 64 * 1024
-COPY_CHUNK_BYTES: Final = 64 * 1024
 OUT_PIECES_FLUSH: Final = 256
 ROWS_PER_CHUNK: Final = 256
 CHUNK_BYTES: Final = 256 * 1024
@@ -92,30 +85,20 @@ MESSAGE_BYTES_PER_TURN: Final = 4 * 1024 * 1024
 MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
-QUORUM_CHECK_S: Final = 5.0
-"""How often a pending login checks whether the cluster has lost its quorum, in which case it fails with an error that
-says so. This is shorter than the 10 s after which clients usually give up.
-"""
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
 
 
-class Server(Protocol):
+class Server(GreeterServer, Protocol):
     """The interface that a connection needs from its server (`listener.PgServer`)."""
 
     codecs: CodecCache
-    new_session: NewSession
-    draining: bool
-    limits: NodeLimits
-    quorum_error: Callable[[], TxndbError | None]
 
-    def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
     def register(self, connection: PgConnection) -> tuple[int, int] | None: ...
     def unregister(self, process_id: int) -> None: ...
     def is_full(self) -> bool: ...
     def track(self, task: asyncio.Task[None], connection: PgConnection) -> None: ...
-    async def on_cancel_request(self, process_id: int, secret: int) -> None: ...
 
 
 class PgConnection:
@@ -136,7 +119,6 @@ class PgConnection:
         self._recent_statements = RecentStatements()
         self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
-        self._startup_timer: asyncio.TimerHandle | None = None
         self._termination: TxndbError | None = None
         self._is_walsender = False
         self._fast_path: FastPath | None = None
@@ -155,11 +137,10 @@ class PgConnection:
             self.stream.gone = True  # nothing is read from it
             return
         tune_socket(transport.get_extra_info("socket"))
-        loop = asyncio.get_running_loop()
-        self._watch_startup(self._limits.startup_us / 1e6)
-        task = loop.create_task(self._serve(self._server.handshake(self.stream, transport)))
+        greeter = Greeter(self._server, self.stream, transport)
+        task = asyncio.get_running_loop().create_task(self._serve(greeter))
         self._server.track(task, self)
-        task.add_done_callback(self._on_task_done)
+        task.add_done_callback(partial(self._on_task_done, greeter))
 
     def take_messages(self) -> bool:
         """If the connection is idle, try to handle queued messages on the fast path without waking its task. Return
@@ -201,28 +182,9 @@ class PgConnection:
         self._out.append(answer)
         self._send_ready()
 
-    def _watch_startup(self, left_s: float) -> None:
-        step_s = min(left_s, QUORUM_CHECK_S)
-        loop = asyncio.get_running_loop()
-        self._startup_timer = loop.call_later(step_s, self._on_slow_startup, left_s - step_s)
-
-    def _on_slow_startup(self, left_s: float) -> None:
-        """Check on a login that is still pending, and close it with an error if it has timed out or the cluster has no
-        quorum.
-
-        `left_s` is the time that remains until the start-up timeout.
-        """
-        error = self._server.quorum_error()
-        if error is None and left_s > 0:
-            self._watch_startup(left_s)
-            return
-        error = error or sql_error(SqlState.QUERY_CANCELED, "canceling authentication due to timeout")
-        self.stream.hang_up(error_response(error, "FATAL"))
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, greeter: Greeter, task: asyncio.Task[None]) -> None:
         """Close the connection after its task ends. An internal error is logged and affects no other connection."""
-        if self._startup_timer is not None:
-            self._startup_timer.cancel()
+        greeter.stop_timer()
         last: TxndbError | None = None
         if task.cancelled():
             last = ShutdownError("terminating connection due to administrator command")
@@ -232,6 +194,31 @@ class PgConnection:
             )
             last = InternalError(_INTERNAL_ERROR)
         self.stream.hang_up(b"" if last is None else error_response(last, "FATAL"))
+
+    # Calls from the login (`NewConnection`).
+
+    def register(self, protocol_minor: int) -> tuple[int, int]:
+        self.protocol_minor = protocol_minor
+        place = self._server.register(self)
+        if place is None:
+            raise too_many_clients()
+        self.process_id, self.secret = place
+        return place
+
+    def adopt(self, session: Session, endpoints: Connection, *, is_walsender: bool) -> None:
+        self._session = session
+        self._is_walsender = is_walsender
+        session.process_id = self.process_id
+        if is_walsender:
+            replication.make_walsender(session)
+        session.inbox.on_arrival = self.stream.wake
+        session.attach(
+            endpoints, self._terminate, self._send_notice_now, lambda name: self._statements.pop(name, None)
+        )
+        session.enable_streaming()
+        if self._hand_over is not None:
+            session.enable_arrow()
+        self._reported = dict(session.parameters)
 
     # Calls from the server.
 
@@ -284,10 +271,10 @@ class PgConnection:
 
     # The connection's task.
 
-    async def _serve(self, handshake: Handshake) -> None:
+    async def _serve(self, greeter: Greeter) -> None:
         try:
             try:
-                if await self._start_up(handshake):
+                if await greeter.log_in(self):
                     await self._run_message_loop()
             except GoneError:
                 return
@@ -339,77 +326,6 @@ class PgConnection:
         if isinstance(error, SessionTimeoutError):
             self._end_with(error)
         self._out.append(error_response(error))
-
-    async def _start_up(self, handshake: Handshake) -> bool:
-        """Run the start-up phase up to the first ReadyForQuery. Return False for a cancel request or a refused
-        client."""
-        message = await handshake.first_message()
-        if isinstance(message, frontend.CancelRequest):
-            await self._server.on_cancel_request(message.process_id, message.secret)
-            return False
-        try:
-            if isinstance(message, Malformed):
-                raise message.error
-            assert isinstance(message, frontend.Startup)
-            await self._admit(message, handshake)
-        except TxndbError as error:
-            self._out.append(error_response(error, "FATAL"))
-            self.stream.flush()
-            return False
-        if self._startup_timer is not None:
-            self._startup_timer.cancel()
-        self.stream.flush()
-        return True
-
-    async def _admit(self, message: frontend.Startup, handshake: Handshake) -> None:
-        user = message.parameters.get("user", "")
-        if not user:
-            raise sql_error(
-                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
-                "no PostgreSQL user name specified in startup packet",
-            )
-        database, options, unknown = session_options(message.parameters)
-        self._is_walsender = wants_replication(message.parameters)
-        self.protocol_minor = min(message.minor, NEWEST_PROTOCOL_MINOR)
-        if message.minor > self.protocol_minor or unknown:
-            self._out.append(backend.negotiate_protocol_version(self.protocol_minor, unknown))
-        async with handshake.authenticate(user, database):
-            await self._open_session(
-                user, database, options, handshake, ignored_options_warning(message.parameters)
-            )
-
-    async def _open_session(
-        self, user: str, database: str, options: dict[str, str], handshake: Handshake, warning: bytes
-    ) -> None:
-        server = self._server
-        if server.draining:
-            raise sql_error(SqlState.CANNOT_CONNECT_NOW, "the database system is shutting down")
-        place = server.register(self)
-        if place is None:
-            raise too_many_clients()
-        self.process_id, self.secret = place
-        made = server.new_session(user, database, options)
-        self._session = await made if inspect.isawaitable(made) else made
-        self._session.process_id = self.process_id
-        if self._is_walsender:
-            replication.make_walsender(self._session)
-        self._session.inbox.on_arrival = self.stream.wake
-        self._session.attach(
-            handshake.connection(),
-            self._terminate,
-            self._send_notice_now,
-            lambda name: self._statements.pop(name, None),
-        )
-        self.stream.count_buffers_in(self._session.holdings)
-        self._session.enable_streaming()
-        if self._hand_over is not None:
-            self._session.enable_arrow()
-        self.stream.trust_client()
-        self._reported = dict(self._session.parameters)
-        self.stream.set_client_encoding(self._reported["client_encoding"])
-        self._out.append(greeting(user, self._reported, self.process_id, self.secret) + warning)
-        self._send_notices()
-        self._out.append(backend.READY[self._session.status])
 
     async def _run_message_loop(self) -> None:
         handlers = _HANDLERS
@@ -850,7 +766,7 @@ class PgConnection:
         if self._session.notices:
             await self._stream_notices()
         if result.copy is not None:
-            await self._copy(result.copy)
+            await exchange_copy(self.stream, result.copy)
             return
         if result.rest is not None:
             assert shape is not None
@@ -907,81 +823,6 @@ class PgConnection:
                     await self.stream.drain()
                 else:
                     await asyncio.sleep(0)
-
-    async def _copy(self, copy: CopyIn | CopyOut) -> None:
-        out = self._out
-        if not isinstance(copy, AsyncIterable):
-            out.append(backend.copy_in_response(copy.column_count, copy.binary))
-            self.stream.flush()
-            tag = await self._copy_in(copy)
-        else:
-            out.append(backend.copy_out_response(copy.column_count, copy.binary))
-            size = 0
-            async for lines in copy:
-                out.append(chunk := backend.copy_lines(lines))
-                size += len(chunk)
-                if size >= OUT_BYTES_FLUSH:
-                    size = 0
-                    self.stream.flush()
-                    await self.stream.drain()
-            out.append(backend.COPY_DONE)
-            tag = copy.tag
-        self.stream.complete(tag)
-
-    async def _copy_in(self, copy: CopyIn) -> str:
-        """Feed the client's CopyData to a COPY FROM STDIN until CopyDone, and return the command tag.
-
-        Flush and Sync are ignored during COPY (PostgreSQL documentation, 55.2.6).
-        """
-        while True:
-            try:
-                message = await self.stream.next_within(copy.bound())
-            except GoneError:
-                await self._abort_copy(copy, "connection lost")
-                raise
-            except TxndbError as error:
-                await self._abort_copy(copy, error.message)
-                raise
-            kind = type(message)
-            if type(message) is frontend.CopyData:
-                await copy.write(self._coalesce_copy_data(message.data))
-                await asyncio.sleep(0)  # A bulk load must not delay the node's heartbeats.
-            elif kind is frontend.CopyDone:
-                tag: str = await copy.finish()
-                return tag
-            elif type(message) is frontend.CopyFail:
-                await self._abort_copy(copy, message.reason)
-                raise sql_error(SqlState.QUERY_CANCELED, f"COPY from stdin failed: {message.reason}")
-            elif kind is frontend.Terminate:
-                await self._abort_copy(copy, "connection closed")
-                raise GoneError
-            elif kind not in (frontend.Flush, frontend.Sync):
-                await self._abort_copy(copy, "unexpected message")
-                raise (
-                    message.error
-                    if type(message) is Malformed
-                    else ProtocolError("unexpected message during COPY from stdin")
-                )
-
-    def _coalesce_copy_data(self, data: bytes) -> bytes:
-        """Return `data` joined with the CopyData messages that follow it in the queue, up to about COPY_CHUNK_BYTES.
-
-        Clients often send one message per row, and passing each to the session separately would be too slow.
-        """
-        queue = self.stream.queue
-        parts = [data]
-        size = len(data)
-        while queue and isinstance(message := queue[0], frontend.CopyData) and size < COPY_CHUNK_BYTES:
-            queue.popleft()
-            parts.append(message.data)
-            size += len(message.data)
-        return b"".join(parts)
-
-    @staticmethod
-    async def _abort_copy(copy: CopyIn, reason: str) -> None:
-        """Abort the session's COPY and discard the resulting error, because the caller raises its own."""
-        with best_effort():
-            await copy.abort(reason)
 
     # other messages
 

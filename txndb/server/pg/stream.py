@@ -42,6 +42,8 @@ COPY_BYTES_MAX: Final = 64 * 1024
 """The queue's size limit during COPY FROM STDIN. It is lower than QUEUE_BYTES_MAX because consecutive CopyData messages
 are merged, so QUEUE_MESSAGES_MAX does not bound how many are parsed at once.
 """
+OUT_BYTES_FLUSH: Final = 64 * 1024
+"""Rows and COPY data are sent once this many bytes of them have accumulated."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 TERMINATED_UNREAD_S: Final = 1.0
 """How long the client of a terminated session may leave its responses unread."""
