@@ -128,7 +128,7 @@ class Storm(LeaseWorld):
         except OutcomeUnknownError:
             pass
         except (TxndbError, asyncio.CancelledError):
-            if not node._closed:
+            if not node.is_closed:
                 self.reported_ts[number] = Timestamp(0)
             await txn.rollback()
 

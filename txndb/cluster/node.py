@@ -2,7 +2,7 @@
 
 `open` recovers (engine, log, rules P3–P6), `start` bootstraps or joins and returns when the node serves, `drain`
 transfers its leases, and `close` releases everything. In between it is a `Receiver`: frames, calls and snapshots arrive
-here and are dispatched to its components.
+here, and `txndb.cluster.handlers` dispatches the first two to its components.
 
 Invariants:
 1. The incarnation is raised and synced before anything is sent, so no two processes share one (rules K5, M7).
@@ -22,12 +22,12 @@ from typing import Any, TypeVar, TypeVarTuple
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import activity, probes, tracer, yield_requests
-from txndb.cluster.clocks import bound, lowering
-from txndb.cluster.clocks import watch as clockwatch
+from txndb.cluster import probes, yield_requests
+from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
+from txndb.cluster.handlers import ITEM_HANDLERS, answer_call
 from txndb.cluster.handovers import Handovers
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import TICK_S, BackgroundTasks
@@ -35,7 +35,7 @@ from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.purge import Purge
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.loop_watch import LoopWatch
-from txndb.cluster.members import advertised, claim, host_clock, joining, version
+from txndb.cluster.members import host_clock, joining
 from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.compat import fill_in_host
 from txndb.cluster.members.membership import Membership, decommissioned
@@ -50,28 +50,14 @@ from txndb.cluster.sqlnode import SqlNode
 from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
-    AliveQuery,
-    AliveReply,
-    CallQuery,
-    CallStatus,
     Descriptors,
     Item,
-    KvRequest,
-    KvResponse,
     Member,
     Members,
-    Notified,
-    NotifyAgain,
-    Ping,
     PolicyNews,
     ProbeEnvelope,
-    RaftEnvelope,
-    Relayed,
-    Report,
     SessionMessage,
-    Unanswered,
     WoundNotice,
-    YieldRefusal,
     YieldRequest,
     decode_frame,
 )
@@ -97,7 +83,7 @@ from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.releases.versions import Since
-from txndb.resources.scheduler import IS_ROUTED, TENANT, Flow
+from txndb.resources.scheduler import IS_ROUTED, TENANT
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.cluster import Purged
@@ -138,7 +124,7 @@ class Node:
         self.routes = Routes(self)
         self.relayed_calls = relayed_calls.RelayedCalls(self, self.routes)
         self.calls = Calls(self.routes, env.time)
-        self._silent_peers = SilentPeers(self)
+        self.silent_peers = SilentPeers(self)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
         self.lost_upgrades: LostUpgrades = {}
@@ -166,7 +152,7 @@ class Node:
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._attempt_counter = 0
-        self._closed = False
+        self.is_closed = False
         self.address = ""
         """The address at which peers reach the node."""
         self.sql_address = ""
@@ -179,6 +165,11 @@ class Node:
         if self._store is None:
             raise UnavailableError("the node has not started yet")
         return self._store
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the disk has room for new data. A node without a store assumes so."""
+        return self._store is None or self._store.capacity.has_room
 
     @property
     def policy(self) -> Policy:
@@ -390,9 +381,9 @@ class Node:
 
     async def close(self) -> None:
         """Stop all background tasks, and sync and close the Raft log and the storage engine."""
-        if self._closed:
+        if self.is_closed:
             return
-        self._closed = True
+        self.is_closed = True
         self.background_tasks.stop()
         self.clock_keeper.stop()
         for task in list(self._tasks):
@@ -419,7 +410,7 @@ class Node:
         context = copy_context()
         context.run(TENANT.set, None)  # a catalog lease must not wait for the tenant that needed it first
         task = asyncio.get_running_loop().create_task(work, name=name, context=context)
-        if self._closed:
+        if self.is_closed:
             task.cancel()
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
@@ -427,7 +418,7 @@ class Node:
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)
-        if task.cancelled() or self._closed:
+        if task.cancelled() or self.is_closed:
             return
         error = task.exception()
         if error is None:
@@ -526,7 +517,7 @@ class Node:
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
         if node in self.routes.silent:
-            self._silent_peers.on_needed(node)
+            self.silent_peers.on_needed(node)
             raise UnavailableError(f"node {node} does not answer")
         tenant = TENANT.get() if self.version_in_use >= Since.TENANTS else None
         answer = self.calls.call(node, range_id, request, tenant)
@@ -659,7 +650,7 @@ class Node:
 
     def on_frame(self, sender: NodeId, frame: bytes) -> None:
         """Dispatch one frame from a peer, which may have been relayed."""
-        if self._closed or sender in self._refused:
+        if self.is_closed or sender in self._refused:
             return
         try:
             items = decode_frame(frame)
@@ -667,97 +658,7 @@ class Node:
             self.env.event(f"discarded a message from node {sender}: {error.message}")
             return
         for item in items:
-            _ITEM_HANDLERS[type(item)](self, sender, item)
-
-    def _on_raft(self, sender: NodeId, item: RaftEnvelope) -> None:
-        self.store.on_raft(item)
-
-    def _on_kv_request(self, sender: NodeId, item: KvRequest) -> None:
-        if not self.calls.begin_serving(sender, item.number):
-            return
-        if item.share is None:
-            self._serve_request(sender, item)
-            return
-        scheduler = self.scheduler
-        request = item.request
-        is_long = type(request) in (api.Scan, api.SnapshotScan, api.ReadChanges) or (
-            type(request) is api.Prepare and request.staged
-        )
-        tenant = scheduler.tenant(item.share)
-        if is_long and not scheduler.may_run(tenant):
-            if tenant.has_long_queue:
-                self.send(sender, KvResponse(item.number, api.Waiting()))
-            flow = Flow(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.
-            scheduler.enqueue(flow, lambda: self._serve_request(sender, item))
-        else:
-            began_us = scheduler.now_us()
-            self._serve_request(sender, item)
-            scheduler.charge(tenant, began_us)
-
-    def _serve_request(self, sender: NodeId, item: KvRequest) -> None:
-        if self._closed:
-            return
-        handle = (sender, item.number)
-        response = self.store.handle(item.range_id, item.request, handle, None if item.is_routed else sender)
-        if response is not None:
-            self.calls.answer(handle, response)
-
-    def _on_kv_response(self, sender: NodeId, item: KvResponse) -> None:
-        self.calls.on_response(item)
-
-    def _on_call_query(self, sender: NodeId, item: CallQuery) -> None:
-        self.calls.on_query(sender, item)
-
-    def _on_call_status(self, sender: NodeId, item: CallStatus) -> None:
-        self.calls.on_status(item)
-
-    def _on_wound(self, sender: NodeId, item: WoundNotice) -> None:
-        txn = self.transactions.get(item.attempt)
-        if txn is not None:
-            txn.on_wound("an older transaction needed its locks", item.key, item.winner)
-
-    def _on_alive_query(self, sender: NodeId, item: AliveQuery) -> None:
-        self.send(sender, self.background_tasks.report_live_attempts(item))
-
-    def _on_alive_reply(self, sender: NodeId, item: AliveReply) -> None:
-        self.background_tasks.on_alive(item)
-
-    def _on_members(self, sender: NodeId, item: Members) -> None:
-        self.introduced[sender] = None
-        self.membership.merge(item.members, is_relayed=True)
-        self.membership.learn_sql_address(sender, item.members)
-        host_clock.on_reached(self)  # even if nothing is new: the sender may have begun to serve
-
-    def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
-        for descriptor in item.descriptors:
-            self.cache.insert(descriptor)
-            self.placement.replica_gc.on_descriptor(descriptor)
-        if not item.descriptors and (held := self.store.descriptors()):
-            self.send(sender, Descriptors(held))
-
-    def _on_report(self, sender: NodeId, item: Report) -> None:
-        self.placement.on_report(sender, item)
-
-    def _on_policy_news(self, sender: NodeId, item: PolicyNews) -> None:
-        self.placement.keeper.learn(item.policy)
-
-    def _on_session(self, sender: NodeId, item: SessionMessage) -> None:
-        self.sql.on_message(sender, item)
-
-    def _on_notified(self, sender: NodeId, item: Notified) -> None:
-        self.sql.notifier.on_notified(sender, item)
-
-    def _on_notify_again(self, sender: NodeId, item: NotifyAgain) -> None:
-        self.sql.notifier.on_again(sender, item)
-
-    def _on_relayed(self, sender: NodeId, item: Relayed) -> None:
-        self.routes.on_relayed(sender, item)
-
-    def _on_ping(self, sender: NodeId, item: Ping) -> None:
-        self.routes.on_ping(sender, item)
-
-    def _on_unanswered(self, sender: NodeId, item: Unanswered) -> None:
-        self._silent_peers.on_unanswered(item.node)
+            ITEM_HANDLERS[type(item)](self, sender, item)
 
     def on_peer_up(self, peer: NodeId) -> None:
         """A connection came up."""
@@ -770,7 +671,7 @@ class Node:
 
     def on_silent(self, peer: NodeId) -> None:
         """A peer answers on no route."""
-        self._silent_peers.on_silent(peer)
+        self.silent_peers.on_silent(peer)
 
     def on_reachable(self, peer: NodeId) -> None:
         """There is a new route to a peer."""
@@ -795,53 +696,12 @@ class Node:
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
         """Answer a unary call: join, admin, debug. Raises `ProtocolError` for an unknown method or a bad payload."""
-        if self._closed:
+        if self.is_closed:
             raise UnavailableError("the node is stopping")
         try:
-            return await self._dispatch_call(method, payload)
+            return await answer_call(self, method, payload)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise ProtocolError(f"invalid payload for method {method!r}: {error}") from error
-
-    async def _dispatch_call(self, method: str, payload: bytes) -> bytes:
-        if method == joining.JOIN_METHOD:
-            answer = await self.membership.admit(self, self.clock_bound, payload)
-            # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
-            # clock error bound without it (T1).
-            await self.store.writer.sync()
-            return answer
-        if method == bound.METHOD:
-            return await self.clock_bound.on_call(payload)
-        if method == lowering.METHOD:
-            return await self.clock_keeper.lowering.on_call(payload)
-        if method == version.METHOD:
-            return await self.version.on_call(payload)
-        if method == clockwatch.METHOD:
-            has_room = self._store is None or self._store.capacity.has_room
-            return self.clock_keeper.on_call(payload, cluster_id=self.cluster_id, has_room=has_room)
-        if method == member_calls.METHOD:
-            return await self.member_calls.on_call(payload)
-        if method == relayed_calls.METHOD:
-            return await self.relayed_calls.on_call(payload)
-        if method == host_clock.METHOD:
-            return host_clock.answer(self, payload)
-        if method == claim.METHOD:
-            return claim.answer_claim(self.cluster_id, self.node, self.membership.members, payload)
-        if method == activity.METHOD:
-            return self.sql.activity_collector.on_call(payload)
-        if method == tracer.METHOD:
-            return self.sql.tracer.on_call(payload)
-        if method == joining.CLUSTER_ID_METHOD:
-            return self.cluster_id
-        if method == "debug.checksums":
-            return msgspec.json.encode(
-                {
-                    str(range_id): [index, checksum.hex()]
-                    for range_id, (index, checksum) in self.replica_checksums().items()
-                }
-            )
-        if method == advertised.STATUS_METHOD:
-            return msgspec.json.encode(self.status())
-        raise ProtocolError(f"unknown RPC method {method!r}")
 
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a snapshot stream from a peer."""
@@ -962,28 +822,3 @@ class Node:
         self.sql.leases.validate()
         for attempt in self.transactions.values():
             attempt.validate()
-
-
-_ITEM_HANDLERS: dict[type[Item], Callable[..., None]] = {
-    RaftEnvelope: Node._on_raft,
-    KvRequest: Node._on_kv_request,
-    KvResponse: Node._on_kv_response,
-    WoundNotice: Node._on_wound,
-    AliveQuery: Node._on_alive_query,
-    AliveReply: Node._on_alive_reply,
-    Members: Node._on_members,
-    Descriptors: Node._on_descriptors,
-    SessionMessage: Node._on_session,
-    Notified: Node._on_notified,
-    NotifyAgain: Node._on_notify_again,
-    Report: Node._on_report,
-    PolicyNews: Node._on_policy_news,
-    ProbeEnvelope: probes.on_probe,
-    YieldRequest: yield_requests.on_request,
-    YieldRefusal: yield_requests.on_refusal,
-    Relayed: Node._on_relayed,
-    Ping: Node._on_ping,
-    Unanswered: Node._on_unanswered,
-    CallQuery: Node._on_call_query,
-    CallStatus: Node._on_call_status,
-}

@@ -1,0 +1,248 @@
+"""The handlers of what peers send to a node: the items of frames, and unary calls. Most pass it on to a component."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from txndb.cluster import activity, probes, tracer, yield_requests
+from txndb.cluster.clocks import bound, lowering
+from txndb.cluster.clocks import watch as clockwatch
+from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.members import advertised, claim, host_clock, joining, version
+from txndb.cluster.members.silence import SilentPeers
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.role import NodeRole
+from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.wire import member_calls, relayed_calls
+from txndb.cluster.wire.messages import (
+    AliveQuery,
+    AliveReply,
+    CallQuery,
+    CallStatus,
+    Descriptors,
+    Item,
+    KvRequest,
+    KvResponse,
+    Members,
+    Notified,
+    NotifyAgain,
+    Ping,
+    PolicyNews,
+    ProbeEnvelope,
+    RaftEnvelope,
+    Relayed,
+    Report,
+    SessionMessage,
+    Unanswered,
+    WoundNotice,
+    YieldRefusal,
+    YieldRequest,
+)
+from txndb.errors import (
+    ProtocolError,
+)
+from txndb.primitives.ids import NodeId
+from txndb.ranges import api
+from txndb.resources.scheduler import Flow
+from txndb.txn.routing import RangeCache
+
+
+class ReceivingNode(NodeRole, host_clock.HostClockNode, Protocol):
+    """The components of a node that receive messages."""
+
+    background_tasks: BackgroundTasks
+    cache: RangeCache
+    clock_keeper: ClockKeeper
+    cluster_id: bytes
+    is_closed: bool
+    member_calls: member_calls.MemberCalls
+    placement: Placement
+    relayed_calls: relayed_calls.RelayedCalls
+    silent_peers: SilentPeers
+
+    @property
+    def sql(self) -> SqlNode: ...
+    @property
+    def has_room(self) -> bool: ...
+    def replica_checksums(self) -> dict[int, tuple[int, bytes]]: ...
+    def status(self) -> dict[str, Any]: ...
+
+
+def _on_raft(node: ReceivingNode, sender: NodeId, item: RaftEnvelope) -> None:
+    node.store.on_raft(item)
+
+
+def _on_kv_request(node: ReceivingNode, sender: NodeId, item: KvRequest) -> None:
+    if not node.calls.begin_serving(sender, item.number):
+        return
+    if item.share is None:
+        _serve_request(node, sender, item)
+        return
+    scheduler = node.scheduler
+    request = item.request
+    is_long = type(request) in (api.Scan, api.SnapshotScan, api.ReadChanges) or (
+        type(request) is api.Prepare and request.staged
+    )
+    tenant = scheduler.tenant(item.share)
+    if is_long and not scheduler.may_run(tenant):
+        if tenant.has_long_queue:
+            node.send(sender, KvResponse(item.number, api.Waiting()))
+        flow = Flow(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.
+        scheduler.enqueue(flow, lambda: _serve_request(node, sender, item))
+    else:
+        began_us = scheduler.now_us()
+        _serve_request(node, sender, item)
+        scheduler.charge(tenant, began_us)
+
+
+def _serve_request(node: ReceivingNode, sender: NodeId, item: KvRequest) -> None:
+    if node.is_closed:
+        return
+    handle = (sender, item.number)
+    response = node.store.handle(item.range_id, item.request, handle, None if item.is_routed else sender)
+    if response is not None:
+        node.calls.answer(handle, response)
+
+
+def _on_kv_response(node: ReceivingNode, sender: NodeId, item: KvResponse) -> None:
+    node.calls.on_response(item)
+
+
+def _on_call_query(node: ReceivingNode, sender: NodeId, item: CallQuery) -> None:
+    node.calls.on_query(sender, item)
+
+
+def _on_call_status(node: ReceivingNode, sender: NodeId, item: CallStatus) -> None:
+    node.calls.on_status(item)
+
+
+def _on_wound(node: ReceivingNode, sender: NodeId, item: WoundNotice) -> None:
+    txn = node.transactions.get(item.attempt)
+    if txn is not None:
+        txn.on_wound("an older transaction needed its locks", item.key, item.winner)
+
+
+def _on_alive_query(node: ReceivingNode, sender: NodeId, item: AliveQuery) -> None:
+    node.send(sender, node.background_tasks.report_live_attempts(item))
+
+
+def _on_alive_reply(node: ReceivingNode, sender: NodeId, item: AliveReply) -> None:
+    node.background_tasks.on_alive(item)
+
+
+def _on_members(node: ReceivingNode, sender: NodeId, item: Members) -> None:
+    node.introduced[sender] = None
+    node.membership.merge(item.members, is_relayed=True)
+    node.membership.learn_sql_address(sender, item.members)
+    host_clock.on_reached(node)  # even if nothing is new: the sender may have begun to serve
+
+
+def _on_descriptors(node: ReceivingNode, sender: NodeId, item: Descriptors) -> None:
+    for descriptor in item.descriptors:
+        node.cache.insert(descriptor)
+        node.placement.replica_gc.on_descriptor(descriptor)
+    if not item.descriptors and (held := node.store.descriptors()):
+        node.send(sender, Descriptors(held))
+
+
+def _on_report(node: ReceivingNode, sender: NodeId, item: Report) -> None:
+    node.placement.on_report(sender, item)
+
+
+def _on_policy_news(node: ReceivingNode, sender: NodeId, item: PolicyNews) -> None:
+    node.placement.keeper.learn(item.policy)
+
+
+def _on_session(node: ReceivingNode, sender: NodeId, item: SessionMessage) -> None:
+    node.sql.on_message(sender, item)
+
+
+def _on_notified(node: ReceivingNode, sender: NodeId, item: Notified) -> None:
+    node.sql.notifier.on_notified(sender, item)
+
+
+def _on_notify_again(node: ReceivingNode, sender: NodeId, item: NotifyAgain) -> None:
+    node.sql.notifier.on_again(sender, item)
+
+
+def _on_relayed(node: ReceivingNode, sender: NodeId, item: Relayed) -> None:
+    node.routes.on_relayed(sender, item)
+
+
+def _on_ping(node: ReceivingNode, sender: NodeId, item: Ping) -> None:
+    node.routes.on_ping(sender, item)
+
+
+def _on_unanswered(node: ReceivingNode, sender: NodeId, item: Unanswered) -> None:
+    node.silent_peers.on_unanswered(item.node)
+
+
+ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], None]]] = {
+    RaftEnvelope: _on_raft,
+    KvRequest: _on_kv_request,
+    KvResponse: _on_kv_response,
+    WoundNotice: _on_wound,
+    AliveQuery: _on_alive_query,
+    AliveReply: _on_alive_reply,
+    Members: _on_members,
+    Descriptors: _on_descriptors,
+    SessionMessage: _on_session,
+    Notified: _on_notified,
+    NotifyAgain: _on_notify_again,
+    Report: _on_report,
+    PolicyNews: _on_policy_news,
+    ProbeEnvelope: probes.on_probe,
+    YieldRequest: yield_requests.on_request,
+    YieldRefusal: yield_requests.on_refusal,
+    Relayed: _on_relayed,
+    Ping: _on_ping,
+    Unanswered: _on_unanswered,
+    CallQuery: _on_call_query,
+    CallStatus: _on_call_status,
+}
+
+
+async def answer_call(node: ReceivingNode, method: str, payload: bytes) -> bytes:
+    """Answer a unary call. Raises `ProtocolError` for an unknown method."""
+    if method == joining.JOIN_METHOD:
+        answer = await node.membership.admit(node, node.clock_bound, payload)
+        # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
+        # clock error bound without it (T1).
+        await node.store.writer.sync()
+        return answer
+    if method == bound.METHOD:
+        return await node.clock_bound.on_call(payload)
+    if method == lowering.METHOD:
+        return await node.clock_keeper.lowering.on_call(payload)
+    if method == version.METHOD:
+        return await node.version.on_call(payload)
+    if method == clockwatch.METHOD:
+        return node.clock_keeper.on_call(payload, cluster_id=node.cluster_id, has_room=node.has_room)
+    if method == member_calls.METHOD:
+        return await node.member_calls.on_call(payload)
+    if method == relayed_calls.METHOD:
+        return await node.relayed_calls.on_call(payload)
+    if method == host_clock.METHOD:
+        return host_clock.answer(node, payload)
+    if method == claim.METHOD:
+        return claim.answer_claim(node.cluster_id, node.node, node.membership.members, payload)
+    if method == activity.METHOD:
+        return node.sql.activity_collector.on_call(payload)
+    if method == tracer.METHOD:
+        return node.sql.tracer.on_call(payload)
+    if method == joining.CLUSTER_ID_METHOD:
+        return node.cluster_id
+    if method == "debug.checksums":
+        return msgspec.json.encode(
+            {
+                str(range_id): [index, checksum.hex()]
+                for range_id, (index, checksum) in node.replica_checksums().items()
+            }
+        )
+    if method == advertised.STATUS_METHOD:
+        return msgspec.json.encode(node.status())
+    raise ProtocolError(f"unknown RPC method {method!r}")
