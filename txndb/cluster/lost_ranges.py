@@ -100,7 +100,7 @@ async def _mark_tables(services: SqlServices, spans: list[tuple[bytes, bytes]]) 
         context = await ddl_context(session, block, "DDL")
         names = mark_lost_data(context, spans)
         if names:
-            block.set_catalog(context.catalog)
+            block.catalog_use.set_catalog(context.catalog)
         return names
 
     try:

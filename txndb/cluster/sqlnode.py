@@ -321,7 +321,7 @@ class SqlNode:
         if self._node.version_in_use < Since.HASH_SHARDING:
             return
         with reading(self.services, None) as block:
-            catalog = await block.catalog_for()
+            catalog = await block.catalog_use.catalog_for()
         starts = {
             key for descriptor in catalog.descriptors.values() for key in bucket_starts(catalog, descriptor)
         }

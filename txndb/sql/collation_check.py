@@ -146,7 +146,7 @@ class CollationCheck:
             else:
                 index = with_local_keys_rejected(table, index)
             c.apply([table.with_index(index)])
-            block.set_catalog(c.catalog)
+            block.catalog_use.set_catalog(c.catalog)
 
         try:
             await session.transactions.autocommit(store, lock_wait_us=self._services.kv.limits.lock_wait_us)

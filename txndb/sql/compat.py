@@ -21,14 +21,14 @@ async def migrate_definitions(services: SqlServices, log: Callable[[str], None])
     if services.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
         return
     with reading(services, None) as block:
-        if not needs_migration(await block.catalog_for()):
+        if not needs_migration(await block.catalog_use.catalog_for()):
             return
     session = await open_session(services, "root", "defaultdb")
 
     async def run(block: Block) -> list[DdlNotice]:
         context = await ddl_context(session, block, "DDL")
         migrate(context)
-        block.set_catalog(context.catalog)
+        block.catalog_use.set_catalog(context.catalog)
         return context.notices
 
     try:

@@ -37,7 +37,7 @@ async def open_session(
 ) -> Session:
     """Open a session for a role and a database. Raise 28000 for an unknown role and 3D000 for an unknown database."""
     with reading(services, None) as block:
-        catalog = await block.catalog_for(named("role", user), named("database", database))
+        catalog = await block.catalog_use.catalog_for(named("role", user), named("database", database))
     role = catalog.role(user)
     if role is None:
         raise sql_error(SqlState.INVALID_AUTHORIZATION_SPECIFICATION, f'role "{user}" does not exist')
@@ -128,7 +128,7 @@ async def open_maintenance_session(
 ) -> Session:
     """Open a session for the node's own work, to which no login restrictions and no timeouts apply."""
     with reading(services, None) as block:
-        catalog = (await block.tracking_catalog()).tracking(None)
+        catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
     role = catalog.by_id(role_id) or catalog.by_id(ROOT_ROLE_ID)
     database = catalog.by_id(database_id)
     assert isinstance(role, RoleDesc)

@@ -136,8 +136,8 @@ def test_transaction_records_its_catalog_lookups(
         await session.execute("BEGIN")
         await session.execute(sql)
         block = session.transactions.current
-        assert block is not None and block.lease is not None
-        lease = block.lease
+        assert block is not None and block.catalog_use.lease is not None
+        lease = block.catalog_use.lease
         return all(lease.uses((use,)) for use in used), lease.uses(unused)
 
     assert run_async(run()) == (True, False)
@@ -151,8 +151,8 @@ def test_lookup_of_a_missing_table_is_recorded_in_the_catalog_read_set() -> None
         with pytest.raises(Exception, match='"nothing" does not exist'):
             await session.execute("SELECT * FROM nothing")
         block = session.transactions.current
-        assert block is not None and block.lease is not None
-        return block.lease.uses(((*PUBLIC, "nothing"),))
+        assert block is not None and block.catalog_use.lease is not None
+        return block.catalog_use.lease.uses(((*PUBLIC, "nothing"),))
 
     assert run_async(run())
 

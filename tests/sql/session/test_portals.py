@@ -288,7 +288,7 @@ def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
         await session.execute(change)
         await _open(session)
         assert session.transactions.current is not None
-        lease, txn = session.transactions.current.lease, session.transactions.current.txn
+        lease, txn = session.transactions.current.catalog_use.lease, session.transactions.current.txn
         assert txn.attempt.bounds.not_after == TIMESTAMP_MAX
         await session.execute("COMMIT")
         return txn.attempt.bounds.not_after < TIMESTAMP_MAX, revoked

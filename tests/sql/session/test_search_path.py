@@ -155,7 +155,7 @@ def test_malformed_list_that_an_earlier_release_stored_keeps_its_meaning() -> No
             context = await ddl_context(admin, block, "DDL")
             function = context.catalog.by_id(oid)
             context.apply([msgspec.structs.replace(function, settings=(("search_path", stored),))])
-            block.set_catalog(context.catalog)
+            block.catalog_use.set_catalog(context.catalog)
 
         await admin.transactions.autocommit(store)
         assert await rows(admin, "SELECT tenant()") == [("My Tenant",)]

@@ -297,7 +297,7 @@ def test_set_transaction_as_of_system_time_uses_the_historical_catalog(
         await session.execute("SET TRANSACTION AS OF SYSTEM TIME '-1us'")
         await session.execute("SELECT a FROM t")
         assert session.transactions.current is not None
-        return [len(asked), session.transactions.current.lease is asked[0]]
+        return [len(asked), session.transactions.current.catalog_use.lease is asked[0]]
 
     assert run_async(run()) == [1, True]
 

@@ -175,9 +175,9 @@ def test_closing_a_streamed_result_or_its_session_releases_the_catalog_lease(end
         result = await session.execute("SELECT a FROM t")
         assert result.rest is not None
         block = result.rest.block  # type: ignore[attr-defined]
-        assert block.lease is not None
+        assert block.catalog_use.lease is not None
         await (result.rest.close() if end == "close" else session.close())
-        assert block.lease is None
+        assert block.catalog_use.lease is None
 
     run_async(run())
 

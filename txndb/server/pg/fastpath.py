@@ -217,7 +217,7 @@ class FastPath:
         self._stream.release(count)
 
     def _encode(self, result: Result) -> bytes:
-        shape = self.describe(result)
+        shape = self._shape if self._message_count > 1 else self.describe(result)
         rows = result.rows
         if shape is None:
             return backend.command_complete(result.tag)

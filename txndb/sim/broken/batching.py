@@ -29,6 +29,7 @@ async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
     since_s, snapshot = vars(block.services).get("last_batch", (0.0, None))
     if snapshot is not None and now_s - since_s < 0.1:
         block.view = block.snapshot = snapshot
+        block.catalog_use.snapshot = snapshot
     else:
         vars(block.services)["last_batch"] = now_s, block.snapshot
     await _read(self)

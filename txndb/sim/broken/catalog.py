@@ -15,7 +15,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.session.blocks import reference_tables
-from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.txn.coordinator import Transaction
 
 _reuse_existing_lease = Installer._reuse_existing_lease
@@ -85,5 +85,5 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D6": [Variant(Acquisition, "is_younger_than", lambda self, age: False)],
     "D9": [Variant(LeaseTable, "_carry_over", _carry_all_over)],
     "N9": [Variant(reference_tables, "with_next_versions", lambda base, own, written_ids: [])],
-    "D10": [Variant(Block, "may_read_catalog", lambda self: True)],
+    "D10": [Variant(CatalogUse, "may_read_catalog", lambda self: True)],
 }

@@ -29,6 +29,7 @@ from txndb.sql.replication import sorting
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
@@ -61,9 +62,10 @@ async def _run_in_any_attempt(
             pending = None
             await block.rollback()
             block.txn = block.view = session.services.kv.begin(block.txn.age)
-            block.limit_waits(block.lock_wait_us)
-            block.catalog = None
-            block.own_ddl = False
+            block.catalog_use.txn = block.txn
+            block.limit_waits(block.catalog_use.lock_wait_us)
+            block.catalog_use.catalog = None
+            block.catalog_use.own_ddl = False
             for savepoint in block.savepoints:
                 savepoint.mark = block.txn.savepoint()
 
@@ -143,8 +145,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
-    "D11": [Variant(Block, "must_lock_reads", lambda self, plan: False)],
-    "D11-parent": [Variant(Block, "is_uncommitted", lambda self, table, foreign_key: False)],
+    "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False)],
+    "D11-parent": [Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False)],
     "N2": [Variant(bounds, "group_bucket", lambda value, count: group_bucket(f"{value} ", count))],
     "N3": [Variant(backfill, "each_row", _each_row_of_first_span)],
     "N4": [Variant(sorting, "decode_table_prefix", _ids_without_skipping)],

@@ -11,7 +11,7 @@ from txndb.cluster.catalogleases.shares import UserLease
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.sim.broken.variants import Variant
-from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.catalog_use import CatalogUse
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.footprint import LockFootprint
@@ -49,7 +49,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K10-answer": [Variant(yielding, "read_again", _read_newest)],
     "K10-catalog": [
         Variant(UserLease, "pin", UserLease.note_use),
-        Variant(Block, "has_yielded", property(lambda self: False)),
+        Variant(CatalogUse, "has_yielded", property(lambda self: False)),
     ],
     "K10-write": [Variant(Transaction, "forbid_yield", _resume_locking)],
 }

@@ -134,19 +134,27 @@ class EndsWithTransaction(Protocol):
         """Release all of the transaction's locks. The result is as for `rollback_to`."""
 
 
+class LeasedCatalog(Protocol):
+    """The catalog lease of a transaction. See `session.blocks.catalog_use.CatalogUse`."""
+
+    base: Catalog | None
+    lease: CatalogLease | None
+    uses_sequences: bool
+
+
 class RunningTransaction(Protocol):
     """The transaction of the running statement. See `session.blocks.block.Block`."""
 
     txn: Txn | None
-    base: Catalog | None
-    lease: CatalogLease | None
     locks: EndsWithTransaction | None
-    uses_sequences: bool
     table_events: list[Any]
     explicit: bool
-    reads_snapshots: bool
     open_objects: OpenObjects
 
+    @property
+    def catalog_use(self) -> LeasedCatalog: ...
+    @property
+    def locks_reads(self) -> bool: ...
     @property
     def cluster_version(self) -> int: ...
     def statement_view(self) -> ReadView: ...

@@ -74,7 +74,7 @@ async def _run(
         return Result("CALL", columns, [tuple(row or [None] * len(columns))] if columns else [])
 
     result = await routines.entered(
-        session.context.exec_context(block, await block.current_catalog(), ()), work
+        session.context.exec_context(block, await block.catalog_use.current_catalog(), ()), work
     )
-    routines.call_stack.block.check_lease()
+    routines.call_stack.block.catalog_use.check_lease()
     return result

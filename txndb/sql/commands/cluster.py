@@ -26,7 +26,7 @@ async def configure_zone(
     if len(options) < len(node.options):
         raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options", position=node.pos)
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
     if node.tablespace is not None:
         table_id = find_tablespace(catalog, node.tablespace).id
     elif node.table is not None:

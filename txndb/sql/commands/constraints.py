@@ -30,7 +30,7 @@ async def set_constraints(
             "SET CONSTRAINTS can only be used in transaction blocks",
         )
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
         found = [
             constraint
             for name in node.names

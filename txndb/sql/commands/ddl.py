@@ -27,6 +27,7 @@ from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.blocks.migrations import lock_discarded_rows
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.monitoring.audit import audit_line
@@ -85,15 +86,20 @@ async def _ddl_in_block(
 
     Where reads take no locks, TRUNCATE and DROP also lock the rows that they discard (see `lock_discarded_rows`).
     """
-    discards_rows = block.reads_snapshots and isinstance(node, ast.Truncate | ast.Drop)
-    before = await block.tracking_catalog() if discards_rows or block.has_one_snapshot else None
+    read_mode = block.state.read_mode
+    discards_rows = read_mode is not ReadMode.SERIALIZABLE and isinstance(node, ast.Truncate | ast.Drop)
+    catalog_use = block.catalog_use
+    before = (
+        await catalog_use.tracking_catalog() if discards_rows or read_mode is ReadMode.ONE_SNAPSHOT else None
+    )
     outcome = await _ddl_in(session, node, source, block, params)
     if before is not None and outcome.catalog is not None:
         if discards_rows:
             await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
-        elif block.hidden_indexes is not None and not isinstance(node, ast.Refresh):  # It reads the snapshot.
-            await block.hidden_indexes.after_own_build(before, outcome.catalog)
-            block.mark_newer_facts()
+        elif catalog_use.hidden_indexes is not None and not isinstance(node, ast.Refresh):
+            # REFRESH is exempt, because it reads the snapshot.
+            await catalog_use.hidden_indexes.after_own_build(before, outcome.catalog)
+            catalog_use.mark_newer_facts()
     return Result(outcome.tag)
 
 
@@ -124,7 +130,8 @@ async def _ddl_in(
     if isinstance(node, ast.CreateDatabase):  # A long copy must not depend on the session's kind of snapshot.
         block.set_isolation("serializable", session.context.info.postgres)
     block.write_txn(tag)
-    await block.catch_up()
+    catalog_use = block.catalog_use
+    await catalog_use.catch_up()
     await wait_for_other_index_builds(session, block, node, tag)
     context = partial(ddl_context, session, block, tag)
     c = await context()
@@ -143,10 +150,10 @@ async def _ddl_in(
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
-        assert block.catalog is not None
-        session.services.disk_reserve.check(c, node, block.catalog, outcome.catalog)
+        assert catalog_use.catalog is not None
+        session.services.disk_reserve.check(c, node, catalog_use.catalog, outcome.catalog)
         _count_definitions(session, block, outcome.catalog)
-        block.set_catalog(outcome.catalog)
+        catalog_use.set_catalog(outcome.catalog)
     if outcome.catalog is not None or c.has_changed_large_objects:
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
@@ -156,17 +163,18 @@ async def _ddl_in(
 
 def _count_definitions(session: Session, block: Block, catalog: Catalog) -> None:
     """Count the descriptors that a statement has made until its transaction ends. Raises 53200."""
-    assert block.base is not None and block.catalog is not None
-    if block.definitions is None:
-        block.definitions = session.holdings.charge(MemoryKind.DEFINITIONS)
-    before = block.catalog.descriptors
+    catalog_use = block.catalog_use
+    assert catalog_use.base is not None and catalog_use.catalog is not None
+    if catalog_use.definitions is None:
+        catalog_use.definitions = session.holdings.charge(MemoryKind.DEFINITIONS)
+    before = catalog_use.catalog.descriptors
     growth = 0
     for object_id in catalog.descriptors.differing_keys(before):
         growth += descriptor_bytes(catalog.descriptors.get(object_id))
         was = before.get(object_id)
-        if not block.savepoints and was is not block.base.descriptors.get(object_id):
+        if not block.savepoints and was is not catalog_use.base.descriptors.get(object_id):
             growth -= descriptor_bytes(was)
-    block.definitions.resize(max(0, block.definitions.bytes + growth))
+    catalog_use.definitions.resize(max(0, catalog_use.definitions.bytes + growth))
 
 
 def splits(node: ast.Statement) -> list[ast.SplitAt]:
@@ -182,7 +190,7 @@ async def alter(
     if len(splits(node)) != len(node.actions):
         raise FeatureNotSupportedError("SPLIT AT cannot be combined with other actions", position=node.pos)
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
         x = session.context.exec_context(used, catalog, p)
         keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
         table, index = find_index(catalog, session.context.info, node.table, node.kind)

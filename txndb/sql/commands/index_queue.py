@@ -35,7 +35,7 @@ async def wait_for_other_index_builds(session: Session, block: Block, node: ast.
     """
     if not isinstance(node, ast.CreateIndex | ast.AlterTable) or not _creates_index(node):
         return
-    can_be_waited_for = block.has_used_catalog or bool(session.context.locks.held())
+    can_be_waited_for = block.catalog_use.has_used_catalog or bool(session.context.locks.held())
     context = await ddl_context(session, block, tag)
     tables = _tables_to_change(context, node)
     if not tables:

@@ -50,7 +50,9 @@ async def lock_tables(
         )
     block.forbid_yield()
     context = session.context
-    st = BindContext(await block.tracking_catalog(), context.info, session.services.virtual, [], context.env)
+    st = BindContext(
+        await block.catalog_use.tracking_catalog(), context.info, session.services.virtual, [], context.env
+    )
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
     if node.mode == "ACCESS SHARE":
         return Result("LOCK TABLE")
@@ -60,7 +62,9 @@ async def lock_tables(
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
-    block.bypass_cache(frozenset(table.id for table in tables if table.is_reference), writes=False)
+    block.catalog_use.bypass_cache(
+        frozenset(table.id for table in tables if table.is_reference), writes=False
+    )
     with txn.nowait_scope() if node.nowait else nullcontext():
         for table in tables:
             await _lock(txn, table, node.mode)

@@ -39,7 +39,7 @@ async def prepare(
         )
     with reading(session.services, block) as used:
         context = session.context
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
         statement = BindContext(catalog, context.info, session.services.virtual, [], context.env)
         given = tuple(resolve_type_name(statement, t) for t in node.types)
         constrained = []

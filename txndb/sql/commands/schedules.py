@@ -116,7 +116,7 @@ async def create_schedule(
         return Result("CREATE SCHEDULE", COLUMNS, [])
     details = await backup_details(session, node.backup, archive)
     with reading(services, None) as block:
-        details.target.resolve(await block.tracking_catalog(), None)
+        details.target.resolve(await block.catalog_use.tracking_catalog(), None)
     check_same_target(archive, await latest_backup(services, archive, details), details.target)
     schedule.id = await allocate_id(services.kv)
     details.marker = f"schedule-{services.admin.cluster_name}-{schedule.id}"

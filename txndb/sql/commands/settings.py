@@ -67,7 +67,7 @@ async def set_setting(
 async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
     if name.lower() == "default_tablespace" and value and value not in BUILT_IN_TABLESPACES:
         with reading(session.services, block) as used:
-            check_default_tablespace(await used.tracking_catalog(), value)
+            check_default_tablespace(await used.catalog_use.tracking_catalog(), value)
     if name.lower() == "default_text_search_config" and value and not built_in_oid("regconfig", value):
         value = await _qualified_configuration(session, block, value)
     async with session.context.using_newest_catalog(block) if name.lower() in GUARDED else nullcontext():
@@ -157,7 +157,7 @@ async def alter_settings(
             kept.append(Setting(name.lower(), value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
         session.services.disk_reserve.check(c, node, c.x.catalog, c.catalog)
-        used.set_catalog(c.catalog)
+        used.catalog_use.set_catalog(c.catalog)
         used.audited += (audit_line(session.context, source.text),)
         return Result(tag)
 

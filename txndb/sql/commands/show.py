@@ -36,7 +36,7 @@ async def show_ranges(
     session: Session, node: ast.ShowRanges, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
     table, index = find_index(catalog, session.context.info, node.name, node.kind)
     admin = session.services.admin
     ranges = {
@@ -89,7 +89,7 @@ async def show_objects(
 ) -> Result:
     """Run SHOW TABLES, DATABASES, SCHEMAS, COLUMNS or INDEXES."""
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
     rows = object_rows(catalog, session.context.info, node)
     return Result(f"SHOW {len(rows)}", objects_columns(node), rows)
 

@@ -113,7 +113,7 @@ async def rollback_to(
     """ROLLBACK TO SAVEPOINT."""
     found = _in_block(block, "ROLLBACK TO SAVEPOINT")
     mark = await session.transactions.rollback_to(found, node.name)
-    if found.txn is not None and not (session.queries.any_unfinished and found.reads_snapshots):
+    if found.txn is not None and (not session.queries.any_unfinished or found.locks_reads):
         await found.txn.downgrade_locks(mark.locks)
     return Result("ROLLBACK")
 

@@ -72,12 +72,16 @@ async def vacuum(
         )
         return Result(tag)
     with reading(services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
         targets = _targets(session, catalog, node.targets, tag.lower())
         is_superuser = session.context.info.acl_checker(catalog).superuser
     if is_vacuum and is_superuser:
         await _collect_dropped(services)
-    has_written = block is not None and block.txn is not None and bool(block.txn.has_writes or block.own_ddl)
+    has_written = (
+        block is not None
+        and block.txn is not None
+        and bool(block.txn.has_writes or block.catalog_use.own_ddl)
+    )
     for table, names in targets:
         if any(one.has_lost_data for one in hierarchy_of(catalog, table)):
             session.notice("WARNING", SqlState.WARNING, f'skipping "{table.name}" --- it may have lost rows')
@@ -106,7 +110,7 @@ async def _purge_dropped(
     """Run VACUUM (PURGE_DROPPED), which gives up the history of everything that was dropped in any database."""
     services = session.services
     with reading(services, block) as used:
-        if not session.context.info.acl_checker(await used.tracking_catalog()).superuser:
+        if not session.context.info.acl_checker(await used.catalog_use.tracking_catalog()).superuser:
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "must be superuser to purge dropped data")
     if services.kv.version_in_use < Since.DISK_RESERVE:
         raise sql_error(
@@ -200,7 +204,9 @@ async def _analyze(
     services = session.services
     statistics = session.services.statistics
     if writer is not None and writer.txn is not None:
-        source = Reading(writer.txn.unlocked_view(), await writer.tracking_catalog(), services.wall_us())
+        source = Reading(
+            writer.txn.unlocked_view(), await writer.catalog_use.tracking_catalog(), services.wall_us()
+        )
     else:
         source = await statistics.reading()
     table = source.catalog.by_id(named.id)

@@ -73,6 +73,13 @@ class SessionTransaction(Protocol):
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
 
+    @property
+    def catalog_use(self) -> TransactionCatalog: ...
+
+
+class TransactionCatalog(Protocol):
+    """What the executor needs to know of a transaction's DDL and reference tables."""
+
     def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
         """Whether this transaction's uncommitted DDL added the foreign key or changed the table that it references.
 

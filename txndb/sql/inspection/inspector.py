@@ -36,26 +36,26 @@ async def inspecting(context: SessionContext, caller: Block | None) -> AsyncIter
     outer_block = context.info.running
     outer_catalog = context.functions.catalog
     try:
-        if caller is not None and caller.txn is not None and caller.own_ddl:
+        if caller is not None and caller.txn is not None and caller.catalog_use.own_ddl:
             were_writes_refused = caller.writes_refused
             caller.writes_refused = True
             try:
-                yield Inspector(context, caller, await caller.tracking_catalog())
+                yield Inspector(context, caller, await caller.catalog_use.tracking_catalog())
             finally:
                 caller.writes_refused = were_writes_refused
             # After a lost lock, its writes need not agree with the newest rows (rule K4).
             await caller.txn.check()
-            caller.check_lease()
+            caller.catalog_use.check_lease()
         else:
             read_ts = None if caller is None or caller.snapshot is None else caller.snapshot.timestamp
             block = Block(context.services, explicit=False, read_only=True, at=read_ts)
             try:
-                yield Inspector(context, block, await block.current_catalog(past=True))
+                yield Inspector(context, block, await block.catalog_use.current_catalog(past=True))
             finally:
                 block.release()
     finally:
         context.info.running = outer_block
-        if caller is not None and caller.catalog is not None:
+        if caller is not None and caller.catalog_use.catalog is not None:
             context.use_catalog(outer_catalog, caller)
 
 

@@ -115,7 +115,7 @@ class CallStack:
             self._steps = 0
             wait(asyncio.sleep(0))
             if self.block.txn is not None:
-                self.block.check_not_ended()
+                self.block.catalog_use.check_not_ended()
 
     def notice(self, severity: str, error: TxndbError) -> None:
         """Queue a notice for a RAISE below EXCEPTION level. Notices are buffered until the statement ends."""
@@ -131,7 +131,9 @@ class CallStack:
 
     def catalog(self) -> Catalog:
         """Return the transaction's catalog, which records each look-up as a dependency of the transaction."""
-        return self.context.use_catalog(self.block.bound() or wait(self.block.current_catalog()), self.block)
+        return self.context.use_catalog(
+            self.block.catalog_use.bound() or wait(self.block.catalog_use.current_catalog()), self.block
+        )
 
     def cached(
         self, key: object, make: Callable[[BindContext], T], weigh: Callable[[T], int] | None = None
@@ -144,8 +146,9 @@ class CallStack:
         """
         block = self.block
         context = self.context
+        catalog_use = block.catalog_use
         while True:
-            catalog = block.bound() or wait(block.current_catalog())
+            catalog = catalog_use.bound() or wait(catalog_use.current_catalog())
             found = catalog.memo.get(catalog, (key, context.info.privileges_key))
             if found is None:
                 uses: set[LookupKey] = set()
@@ -156,7 +159,7 @@ class CallStack:
                 try:
                     found = make(st), frozenset(uses), st.reads_catalog
                 except TxndbError:
-                    if block.may_use(frozenset(uses)):
+                    if catalog_use.may_use(frozenset(uses)):
                         raise
                 finally:
                     context.functions.catalog = outer
@@ -165,9 +168,13 @@ class CallStack:
                     catalog.memo.put(
                         catalog, (key, context.info.privileges_key), found, CacheInputs(recording), weight
                     )
-            if found is not None and block.may_use(found[1]) and (not found[2] or block.may_read_catalog()):
+            if (
+                found is not None
+                and catalog_use.may_use(found[1])
+                and (not found[2] or catalog_use.may_read_catalog())
+            ):
                 return cast(T, found[0])
-            wait(block.renew())
+            wait(catalog_use.renew())
 
     def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum:
         """Convert a value as an assignment to the target type does."""
@@ -205,7 +212,7 @@ class CallStack:
 
     def is_current(self, planned: PlannedStatement) -> bool:
         """Return whether a cached plan is still valid."""
-        catalog = self.block.bound()
+        catalog = self.block.catalog_use.bound()
         if catalog is not None and self.snapshot is not None:
             catalog = self.snapshot.adapt(catalog)
         found = planned.found
@@ -224,7 +231,7 @@ class CallStack:
         self.step(STEPS_OF_SQL)
         block = self.block
         snapshot = self.snapshot
-        catalog = block.bound() or wait(block.current_catalog())
+        catalog = block.catalog_use.bound() or wait(block.catalog_use.current_catalog())
         x = self.context.exec_context(block, catalog if snapshot is None else snapshot.adapt(catalog), ())
         if snapshot is not None:
             x.view = snapshot.view
@@ -250,7 +257,7 @@ class CallStack:
         result = wait(session.utilities.run(session, node, source, values, self.block))
         if isinstance(node, ast.DeclareCursor):
             wait(session.queries.cursors[node.name].materialize())
-        if self.block.own_ddl and (after := self.catalog()).descriptors is not before.descriptors:
+        if self.block.catalog_use.own_ddl and (after := self.catalog()).descriptors is not before.descriptors:
             self._check_not_in_use(before, after, result.tag)
             self.share_catalog()
         return result
@@ -336,12 +343,12 @@ class CallStack:
             except _CATCHABLE as error:
                 if isinstance(error, SessionTimeoutError) or not catches(error):
                     raise
-                self.block.check_lease()
+                self.block.catalog_use.check_lease()
                 self.context.identity.redact_error(error)
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
                 if (
-                    block.reads_snapshots
+                    not block.locks_reads
                     and block.txn is not None
                     and not self.session.queries.any_unfinished
                 ):
@@ -355,7 +362,7 @@ class CallStack:
         transactions = self.session.transactions
         queries = self.session.queries
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
-        self.block.check_lease()
+        self.block.catalog_use.check_lease()
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())
         self.commits += commit
         self.block = transactions.open_implicit()

@@ -14,6 +14,7 @@ from txndb.sql.catalog.older_snapshots import facts_of_changed_tables, for_queri
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.blocks.migrations import altered_tables
 from txndb.txn.api import ReadView
 
@@ -28,8 +29,8 @@ class SharedSnapshot:
         self.may_restart = may_restart
         """Whether the statement can start again at a newer snapshot (rule K11)."""
         self._block = block
-        self._first_catalog = block.catalog
-        self._first_base = block.base
+        self._first_catalog = block.catalog_use.catalog
+        self._first_base = block.catalog_use.base
         self._past: Catalog | None = None
         """The committed catalog as of the snapshot, once it is needed."""
         self._adapted: tuple[Catalog, Catalog] | None = None
@@ -41,9 +42,10 @@ class SharedSnapshot:
         if self._adapted is not None and self._adapted[0] is catalog:
             return self._adapted[1]
         older_ts = self._timestamp_before_lease()
-        if older_ts is None and (catalog is self._first_catalog or not block.own_ddl):
+        catalog_use = block.catalog_use
+        if older_ts is None and (catalog is self._first_catalog or not catalog_use.own_ddl):
             return catalog
-        base = block.base
+        base = catalog_use.base
         assert base is not None
         adapted = catalog
         if older_ts is not None:
@@ -54,7 +56,7 @@ class SharedSnapshot:
                 # The query may have to read the newest rows (rule D11), which a table's former storage lacks.
                 raise RetryError("the catalog changed while the statement ran", hint="Retry the transaction.")
             adapted = catalog.rebased(base, committed).with_newer_facts(committed.newer_facts)
-        if block.own_ddl and self._first_catalog is not None and self._first_base is not None:
+        if catalog_use.own_ddl and self._first_catalog is not None and self._first_base is not None:
             own_facts = facts_of_changed_tables(self._first_catalog.rebased(self._first_base, base), catalog)
             adapted = adapted.with_newer_facts(combined(adapted.newer_facts, own_facts))
         self._adapted = catalog, adapted
@@ -62,8 +64,12 @@ class SharedSnapshot:
 
     def _timestamp_before_lease(self) -> Timestamp | None:
         """Return the timestamp of a READ COMMITTED statement, if the transaction's catalog may be newer than that."""
-        lease = self._block.lease
-        if type(self.view) is not StatementView or self._block.has_one_snapshot or lease is None:
+        lease = self._block.catalog_use.lease
+        if (
+            type(self.view) is not StatementView
+            or self._block.state.read_mode is ReadMode.ONE_SNAPSHOT
+            or lease is None
+        ):
             return None
         snapshot_ts = self.view.snapshot.timestamp
         return snapshot_ts if snapshot_ts is not None and snapshot_ts < lease.not_before else None

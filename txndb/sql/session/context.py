@@ -131,7 +131,7 @@ class SessionContext:
         semantics = self.env.semantics
         if not (semantics.is_upgraded or semantics.is_stored):
             self.adopt_semantics()
-        lease = block.lease
+        lease = block.catalog_use.lease
         tracking = self._tracking_catalog
         read_set = lease.noted if lease is not None else None
         if tracking.stamp is catalog.stamp:
@@ -151,7 +151,7 @@ class SessionContext:
         If `block` has run no statement yet, a temporary transaction is used, so that `block` does not count as started.
         """
         with reading(self.services, block if block is not None and block.started else None) as reader:
-            yield self.use_catalog(await reader.tracking_catalog(), reader)
+            yield self.use_catalog(await reader.catalog_use.tracking_catalog(), reader)
 
     def apply_settings(self) -> None:
         """Refresh the values that are derived from settings."""
@@ -231,8 +231,8 @@ class SessionContext:
 
         The statement's catalog look-ups, past and future, are recorded in the batch's catalog lease (rule B4).
         """
-        assert block.lease is not None
-        read_set = block.lease.noted
+        assert block.catalog_use.lease is not None
+        read_set = block.catalog_use.lease.noted
         tracking = self._tracking_catalog
         if tracking.noted:
             read_set |= tracking.noted

@@ -18,9 +18,10 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     txn = block.write_txn(what)
     # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
     txn.waits.no_wound = False
-    if block.must_be_newest:  # The last attempt may have met private DDL.
-        await block.catch_up()
-    x = session.context.exec_context(block, await block.tracking_catalog(), ())
+    catalog_use = block.catalog_use
+    if catalog_use.must_be_newest:  # The last attempt may have met private DDL.
+        await catalog_use.catch_up()
+    x = session.context.exec_context(block, await catalog_use.tracking_catalog(), ())
     services = session.services
     run_plan = partial(_run_plan, session, block)
     info = session.context.info

@@ -61,6 +61,8 @@ class Guard:
         self._pending_cancel: TxndbError | None = None
         """A cancel that arrived while nothing was running. It applies if a COPY or a query string continues."""
         self._termination: SessionTimeoutError | None = None
+        self.is_ending = False
+        """Whether the session may run no more statements."""
         self._interrupt_taskless: Callable[[TxndbError], None] | None = None
         """The function that interrupts a statement without a task, which is in a batch or the admission queue."""
         self._taskless_timer: asyncio.TimerHandle | None = None
@@ -91,11 +93,6 @@ class Guard:
     def is_interrupted(self) -> bool:
         """Whether a statement is running that is about to fail."""
         return self._task is not None and self._interrupt_reason is not None
-
-    @property
-    def is_ending(self) -> bool:
-        """Whether the session may run no more statements."""
-        return self._termination is not None
 
     def begin_at_once(self) -> bool:
         """Note that a statement begins which is over before anything can interrupt it. Return False if it may not."""
@@ -314,6 +311,7 @@ class Guard:
     def end(self, error: SessionTimeoutError) -> None:
         """Fail the running statement and all later ones with `error`. Called from another task."""
         self._termination = error
+        self.is_ending = True
         self.interrupt(error)
 
     def interrupt(self, error: TxndbError) -> None:

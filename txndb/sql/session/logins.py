@@ -30,7 +30,7 @@ class Login(msgspec.Struct, frozen=True):
 async def find_login(services: SqlServices, name: str) -> Login | None:
     """Return a role's login attributes, or None if there is no such role."""
     with reading(services, None) as block:
-        catalog = await block.catalog_for(SHARED_OBJECTS)
+        catalog = await block.catalog_use.catalog_for(SHARED_OBJECTS)
     return login_in(catalog, name, services.wall_us())
 
 

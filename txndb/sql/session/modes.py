@@ -67,7 +67,7 @@ async def _load_historical_catalog(block: Block) -> None:
     (rule S2).
     """
     if block.snapshot is not None and block.snapshot.timestamp is not None:
-        await block.current_catalog(past=True)
+        await block.catalog_use.current_catalog(past=True)
 
 
 async def set_modes(

@@ -40,7 +40,7 @@ async def checked_values(
     The values are cast in a SELECT, because a domain's CHECK may call functions, which need a running statement.
     """
     with reading(session.services, block) as used:
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
     checked = list(values)
     tests = []
     for index, oid, name in prepared.constrained:

@@ -369,14 +369,14 @@ class Session:
     async def _continue_by_key(self, pending: Pending, block: Block | None) -> Result:
         """Continue a statement by key that had to wait. If it gives up, the general executor runs it from the start."""
         keyed = pending.keyed
-        assert keyed is not None and block is not None and block.catalog is not None
-        block.catalog.name_types()
+        assert keyed is not None and block is not None and block.catalog_use.catalog is not None
+        block.catalog_use.catalog.name_types()
         outcome = await keyed.finish()
         if outcome is None:
             return await self.runner.run(
                 pending.source, pending.params, block, self.to_client.for_general_executor()
             )
-        block.check_lease()
+        block.catalog_use.check_lease()
         return keyed_result(pending.source, keyed, outcome)
 
     def dispatch(

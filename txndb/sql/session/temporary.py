@@ -42,15 +42,16 @@ class TemporaryTables:
 
     def after_ddl(self, block: Block) -> None:
         """Count the temporary objects that a committed transaction has made, and forget those that are gone."""
-        assert block.base is not None and block.catalog is not None
-        catalog = block.catalog.tracking(None)
+        catalog_use = block.catalog_use
+        assert catalog_use.base is not None and catalog_use.catalog is not None
+        catalog = catalog_use.catalog.tracking(None)
         schema = (
             catalog.schema(self._info.temporary, self._info.database_id) if self._info.temporary else None
         )
         if schema is None:
             self.forget()
             return
-        for was, now in catalog.changes_since(block.base):
+        for was, now in catalog.changes_since(catalog_use.base):
             if now is not None and getattr(now, "schema_id", 0) == schema.id:
                 size = descriptor_bytes(now)
                 self._charges[now.id] = self._holdings.charge(MemoryKind.DEFINITIONS, size, may_refuse=False)
@@ -68,14 +69,16 @@ class TemporaryTables:
 
     async def before_commit(self, block: Block) -> None:
         """Apply the ON COMMIT actions as the transaction's last step."""
-        catalog = block.catalog
+        catalog = block.catalog_use.catalog
         schema = None if catalog is None else catalog.schema(self._info.temporary, self._info.database_id)
         if catalog is None or schema is None or block.read_only:
             return
         if block.state.has_only_read and block.txn is not None and not block.txn.has_writes:
             return  # The tables are still empty, and a transaction that has yielded could not write (rule K10).
         for name, action in list(self.on_commit.items()):
-            relation = (block.catalog or catalog).relation(self._info.database_id, name, schema.id)
+            relation = (block.catalog_use.catalog or catalog).relation(
+                self._info.database_id, name, schema.id
+            )
             if relation is None:
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'

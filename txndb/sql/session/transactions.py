@@ -99,7 +99,7 @@ class Transactions:
     def holds_locks(self) -> bool:
         """Whether the session has advisory locks, or a transaction that has begun to take row locks."""
         block = self.latest
-        if block is not None and block.txn is not None and block.lease is not None:
+        if block is not None and block.txn is not None and block.catalog_use.lease is not None:
             return True
         return self.context.locks.advisory_lease is not None
 
@@ -139,7 +139,9 @@ class Transactions:
         return block
 
     def _set_yield_delay(self, block: Block) -> None:
-        block.yield_after_us = self.context.timeouts.reader_yield_us * YIELD_DELAY_FACTOR**self._retry_count
+        block.catalog_use.yield_after_us = (
+            self.context.timeouts.reader_yield_us * YIELD_DELAY_FACTOR**self._retry_count
+        )
 
     def take_age(self, read_only: bool) -> Age | None:
         """Return and clear the age (wound-wait priority) that was saved for a retry. A read-only transaction needs no
@@ -205,16 +207,17 @@ class Transactions:
         `current`, or never have been current.
         """
         self._committing = block
+        catalog_use = block.catalog_use
         try:
             if self.before_commit is not None or block.deferred.waiting:
                 await self._run_or_roll_back(block, self._run_pre_commit(block))
             block.advisory_lease = self.context.locks.advisory_lease
-            if block.own_ddl:
-                await self._run_or_roll_back(block, block.note_private_ddl(self.context.info.temporary))
+            if catalog_use.own_ddl:
+                await self._run_or_roll_back(block, catalog_use.note_private_ddl(self.context.info.temporary))
             await block.commit()
             if block.txn is not None:
                 self.context.committed_range_count = block.txn.committed_range_count
-            if block.own_ddl:
+            if catalog_use.own_ddl:
                 self.after_ddl(block)
         except BaseException:
             self.queries.drop_cursors_of(block)
@@ -243,7 +246,9 @@ class Transactions:
 
     async def _run_deferred(self, block: Block) -> None:
         while block.deferred.waiting:  # a trigger may queue more
-            await run_deferred_checks(self.context.exec_context(block, await block.current_catalog(), ()))
+            await run_deferred_checks(
+                self.context.exec_context(block, await block.catalog_use.current_catalog(), ())
+            )
 
     async def commit_implicit(self) -> None:
         """Commit the implicit transaction at the end of a pipeline or query string. An explicit one stays open."""
@@ -338,7 +343,7 @@ class Transactions:
         if self.current is not None:
             self.current.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
             self._set_yield_delay(self.current)
-            self.current.allow_yield()
+            self.current.catalog_use.allow_yield()
 
     def _restore_settings(self, block: Block) -> None:
         self._end_local()
@@ -407,7 +412,7 @@ class Transactions:
         mark = StatementMark(self.context)
         for number in range(1, ATTEMPTS_MAX + 1):
             block = self.new_block(read_only=read_only, age=age)
-            block.must_be_newest = number > 1
+            block.catalog_use.must_be_newest = number > 1
             if block.txn is not None:
                 age = block.txn.age
                 if self.autocommit_text:

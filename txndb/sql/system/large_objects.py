@@ -53,7 +53,7 @@ async def _comments(
     block = info.running
     if block is None or not has_large_object_comments(catalog, info.database_id):
         return
-    view = block.statement_view() if block.txn is None or block.reads_snapshots else block.txn.unlocked_view()
+    view = block.statement_view() if block.txn is None or not block.locks_reads else block.txn.unlocked_view()
     async for batch in LargeObjectStore.of(catalog.tracking(None), info.database_id).comments(view, oid):
         yield batch
 

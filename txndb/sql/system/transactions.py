@@ -37,7 +37,7 @@ def _export_snapshot(context: CatalogContext) -> str:
     block = context.info.running
     assert block is not None
     identifier = block.export_snapshot(info.backend_pid)
-    if block.explicit and block.txn is not None and not block.reads_snapshots:
+    if block.explicit and block.locks_reads:
         info.backend.locks.warn(
             "only a READ ONLY transaction keeps reading at the snapshot that it has exported"
         )

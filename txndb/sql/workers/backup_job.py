@@ -108,7 +108,7 @@ async def _make_plan(
     kv = services.kv
     base = last if details.is_incremental else None
     with reading(services, None) as block:
-        known = (await block.current_catalog()).descriptors.values()
+        known = (await block.catalog_use.current_catalog()).descriptors.values()
     with suppress(DiskFullError):  # the restored sequences then have a gap
         await services.sequences.return_blocks([one for one in known if isinstance(one, SequenceDesc)])
     now = kv.snapshot()

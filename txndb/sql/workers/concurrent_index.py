@@ -95,7 +95,7 @@ class ConcurrentIndexBuild:
             complete = counted and backfill.table.primary.id == filled.table.primary.id
             backfill.end(c, complete=complete)
             if complete:
-                block.set_catalog(c.catalog)
+                block.catalog_use.set_catalog(c.catalog)
                 if self._claim is not None:
                     await (self._claim.succeed_in if self._ends_job else self._claim.fence)(c.txn)
             return complete

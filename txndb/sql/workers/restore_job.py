@@ -117,7 +117,7 @@ async def start_restore(
         await session.transactions.autocommit(partial(compat.restore_without_job, session, restoring))
         return chain
     with reading(services, None) as block:
-        catalog = (await block.tracking_catalog()).tracking(None)
+        catalog = (await block.catalog_use.tracking_catalog()).tracking(None)
     selection = restoring.select(catalog)
     details.ids = await assign_ids(selection, {}, partial(services.ids.allocate, catalog))
     details.indexes = list(moved_indexes(selection, details.ids).items())
@@ -233,7 +233,7 @@ class _RestoreRun:
         await self.restore.publish(c, selection, ids)
         # Partitions may have been restored without their parents.
         await follow_parents(c, before, BackupStatement("RESTORE", self._details.location, ()), cascade=False)
-        block.set_catalog(c.catalog)
+        block.catalog_use.set_catalog(c.catalog)
 
 
 def _select_databases(

@@ -45,7 +45,7 @@ async def _read_tables(session: Session) -> Tables:
     tables: Tables = {}
     block = session.transactions.current
     assert block is not None
-    catalog = await block.current_catalog()
+    catalog = await block.catalog_use.current_catalog()
     database_id = session.context.info.database_id
     schema = catalog.schema("streamed", database_id)
     assert schema is not None

@@ -49,11 +49,17 @@ async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) 
     kv = block.services.kv
     txn = block.txn
     table = target.table
-    if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
+    catalog_use = block.catalog_use
+    if (
+        txn is None
+        or catalog_use.base is None
+        or block.savepoints
+        or kv.version_in_use < Since.UNLOCKED_INGEST
+    ):
         return None
-    if table.strategy or has_after_checks(block.base, table):
+    if table.strategy or has_after_checks(catalog_use.base, table):
         return None
-    known = block.base.by_id(table.id)
+    known = catalog_use.base.by_id(table.id)
     if isinstance(known, TableDesc) and not set(known.locations).isdisjoint(table.locations):
         return None
     for start, end in (span for index in table.locations for span in index.spans):

@@ -37,7 +37,9 @@ async def copy_to(session: Session, node: ast.Copy, block: Block | None) -> Resu
             ast.Target(expr=ast.Star()),
         )
         with reading(session.services, block) as used:
-            found_table = maybe_table(await used.tracking_catalog(), session.context.info, node.table)
+            found_table = maybe_table(
+                await used.catalog_use.tracking_catalog(), session.context.info, node.table
+            )
         if found_table is not None and found_table.strategy:
             message = f'cannot copy from partitioned table "{found_table.name}"'
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, hint="Use COPY (SELECT ...) TO.")

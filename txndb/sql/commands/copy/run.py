@@ -65,7 +65,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     try:
         used.write_txn("COPY FROM")
         info = session.context.info
-        catalog = await used.tracking_catalog()
+        catalog = await used.catalog_use.tracking_catalog()
         view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
         table = (
             view_as_table(view)
@@ -144,8 +144,8 @@ class CopyFrom:
         self.skipper: RowSkipper | None = None
         self._unflushed_bytes = 0
         self.loader: BulkLoader | None = None
-        assert block.catalog is not None
-        self.x = session.context.exec_context(block, block.catalog, ())
+        assert block.catalog_use.catalog is not None
+        self.x = session.context.exec_context(block, block.catalog_use.catalog, ())
         self._execution = Execution(session.transactions, block, found, self.x, ())
 
     def bound(self) -> Bound | None:

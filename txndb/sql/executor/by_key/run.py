@@ -162,7 +162,7 @@ class KeyedRun:
         """Read a reference table from the node's cache. Without a snapshot, the catalog lease alone keeps it valid."""
         assert index.cached_span is not None
         snapshot_ts = None if view is None else view.snapshot_of(*index.cached_span)
-        values = self._block.reference_values(index.table, index.cached_span, keys, snapshot_ts)
+        values = self._block.catalog_use.reference_values(index.table, index.cached_span, keys, snapshot_ts)
         if values is None:
             raise NeedsExecutorError  # The executor loads the index, or reads the table like any other.
         return values

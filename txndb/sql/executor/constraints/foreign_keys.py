@@ -325,7 +325,7 @@ def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[by
     for desc in table.foreign_keys:
         is_enabled = desc.enforced and desc.id not in table.disabled_key_ids
         is_checked = is_enabled and not desc.has_period and not x.deferred.is_deferred(desc.id, desc.deferral)
-        if is_checked and not x.work.block.is_uncommitted(table, desc):
+        if is_checked and not x.work.block.catalog_use.is_uncommitted(table, desc):
             reference = reference_of(x.catalog, table, desc)
             if not reference.parent.table.strategy and _leased_parents(reference, x) is None:
                 with suppress(SqlError):  # The check itself reports it, in its turn.
@@ -339,7 +339,7 @@ def _leased_parents(reference: Reference, x: ExecContext) -> ReadView | None:
     table = reference.parent.table
     if not table.is_reference or x.txn is None:
         return None
-    return x.work.block.reference_view(table, x.txn)
+    return x.work.block.catalog_use.reference_view(table, x.txn)
 
 
 async def _doubtful_parents(places: dict[bytes, bytes], txn: Txn) -> dict[bytes, bytes]:
@@ -416,7 +416,9 @@ async def check_children(
     txn = txn_of(x)
     locks_keys = catalog is not None
     for reference in references:
-        locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
+        locks_keys = locks_keys or x.work.block.catalog_use.is_uncommitted(
+            reference.child.table, reference.desc
+        )
     places: dict[bytes, bytes] = {}
     children: list[dict[bytes, Row]] = []
     missing_keys: set[bytes] = set()

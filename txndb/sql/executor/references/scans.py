@@ -14,5 +14,5 @@ class UnderCatalogLease:
 
     def context(self, x: ExecContext) -> ExecContext:
         """Return the statement's context with the view for this scan."""
-        view = x.work.block.reference_view(self.table, x.view)
+        view = x.work.block.catalog_use.reference_view(self.table, x.view)
         return x if view is None else x.with_view(view)

@@ -89,7 +89,7 @@ class SequenceState:
 
     def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
         """The sequence as other sessions see it: the running transaction may have altered it."""
-        base = self._info.running.base if self._info.running is not None else None
+        base = self._info.running.catalog_use.base if self._info.running is not None else None
         found = base.descriptors.get(sequence.id) if base is not None else None
         return found if isinstance(found, SequenceDesc) else sequence
 
@@ -126,7 +126,7 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
             )
     if info.running is not None:
         info.running.forbid_yield()
-        info.running.uses_sequences = True
+        info.running.catalog_use.uses_sequences = True
     return sequence
 
 

@@ -280,7 +280,7 @@ class RowWriter:
         table = self.codec.table
         block.count_rows(table.id, len(old), len(new))
         if table.is_reference and (old or new):
-            block.note_reference_write(table)
+            block.catalog_use.note_reference_write(table)
         if self.published is not None:
             self.published.on_written(txn, old, new)
         if work is not None:

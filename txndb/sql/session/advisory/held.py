@@ -251,7 +251,7 @@ class AdvisoryLocks:
         This is called when a lock is released in mid-transaction: the work done so far still relied on the lock.
         """
         block = self._info.running
-        if block is not None and block.txn is not None and block.lease is not None:
+        if block is not None and block.txn is not None and block.catalog_use.lease is not None:
             block.locks = self
             self._commit_needs_lease = True
 

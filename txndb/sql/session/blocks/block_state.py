@@ -34,15 +34,35 @@ TRANSITIONS: Final = {
 """The phases that may follow each phase. An error can still arrive while a block that has ended is being detached."""
 
 
+class ReadMode(enum.Enum):
+    """How a transaction's queries read, which follows from its isolation level and the cluster version."""
+
+    SERIALIZABLE = enum.auto()
+    """A read-write transaction locks what it reads. A read-only one has a snapshot from its first read on."""
+    SNAPSHOT_PER_STATEMENT = enum.auto()
+    """At READ COMMITTED, each statement reads a snapshot of its own (rule K11)."""
+    ONE_SNAPSHOT = enum.auto()
+    """Under snapshot isolation, all statements read the snapshot that the first query takes (rule I1)."""
+
+
 class BlockState:
     """The phase of a transaction block. Every statement reads the two flags, which follow from the phase."""
 
-    __slots__ = ("_before_failure", "abort_cause", "has_failed", "has_only_read", "phase", "reads_past")
+    __slots__ = (
+        "_before_failure",
+        "abort_cause",
+        "has_failed",
+        "has_only_read",
+        "phase",
+        "read_mode",
+        "reads_past",
+    )
 
     def __init__(self, *, may_yield: bool) -> None:
         self.phase = self._before_failure = BlockPhase.READING if may_yield else BlockPhase.ACTIVE
         self.has_failed = False
         self.has_only_read = may_yield
+        self.read_mode = ReadMode.SERIALIZABLE
         self.reads_past = False
         """Whether the catalog and the rows are those of a past time, to which today's privileges apply (rule S2)."""
         self.abort_cause: AbortCause | None = None

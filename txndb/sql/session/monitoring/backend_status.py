@@ -79,7 +79,11 @@ class BackendStatus:
 
     def _open_block(self) -> Block | None:
         block = self._transactions.latest
-        return block if block is not None and (block.lease or block is self._transactions.current) else None
+        return (
+            block
+            if block is not None and (block.catalog_use.lease or block is self._transactions.current)
+            else None
+        )
 
     def state(self) -> SessionState:
         """Report the session's current activity."""
@@ -128,7 +132,7 @@ class BackendStatus:
             report.blocked_ddl_age = (0, *report.blocked_ddl_ages)[-1]
             report.locks_catalog = txn.waits.locks_catalog
             report.has_only_read = bool(txn.waits.yield_policy)
-            report.defining = block.own_ddl and block is not self._transactions.current
+            report.defining = block.catalog_use.own_ddl and block is not self._transactions.current
         elif block is not None:
             report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
         return report
@@ -170,7 +174,7 @@ class BackendStatus:
             return None
         request_number = block.txn.waits.pending_request
         if request_number or (
-            block.lease is not None and block.lease.changes is not None
+            block.catalog_use.lease is not None and block.catalog_use.lease.changes is not None
         ):  # DDL is committing.
             return PendingWait(began_us, block.txn.attempt_id, request_number)
         return None

@@ -82,7 +82,9 @@ def may_run(executable: Executable, block: Block) -> bool:
     """Return whether a plan may run under the transaction's current catalog lease. If so, record the plan's catalog
     look-ups as dependencies of the transaction.
     """
-    return block.may_use(executable.uses) and (not executable.reads_catalog or block.may_read_catalog())
+    return block.catalog_use.may_use(executable.uses) and (
+        not executable.reads_catalog or block.catalog_use.may_read_catalog()
+    )
 
 
 def _declare_parameters(bind_context: BindContext, source: Source, node: ast.Statement) -> None:
@@ -194,7 +196,7 @@ class Planner:
         """Return the catalog and the statement's cached plan, or None if the statement must first be planned or a
         catalog lease acquired.
         """
-        catalog = block.bound()
+        catalog = block.catalog_use.bound()
         executable = self.valid_plan(catalog, source) if catalog is not None else None
         if (
             catalog is None
@@ -212,8 +214,8 @@ class Planner:
         """
         if block is not None:
             # Parsing a query starts the transaction, but parsing SET TRANSACTION must not.
-            if block.catalog is None and self._services.plans.get(source.text) is not None:
-                block.start_at_once()
+            if block.catalog_use.catalog is None and self._services.plans.get(source.text) is not None:
+                block.catalog_use.start_at_once()
             cached = self.cached_plan(source, block)
             return None if cached is None else cached[1]
         lease = self._services.leases.cached(None)
@@ -232,8 +234,9 @@ class Planner:
 
         A query that will read the snapshot of an earlier statement must `adapt` the catalog to that (rule S3).
         """
+        catalog_use = block.catalog_use
         while True:
-            catalog = block.bound() or await block.current_catalog()
+            catalog = catalog_use.bound() or await catalog_use.current_catalog()
             if adapt is not None:
                 catalog = await interruptible(partial(adapt, catalog))
             try:
@@ -242,7 +245,7 @@ class Planner:
                     raise CatalogOutdatedError("the catalog may have changed before the statement ran")
                 return catalog, executable
             except CatalogOutdatedError:
-                await block.renew()
+                await catalog_use.renew()
 
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """Return the cached or newly compiled plan of a query or DML statement.
@@ -253,7 +256,9 @@ class Planner:
         executable = self.valid_plan(catalog, source)
         if executable is None:
             plan, uses, bind_context = self._plan(catalog, source, block)
-            block.use(uses)  # Compiling can fail too, and must not do so because of an outdated catalog.
+            block.catalog_use.use(
+                uses
+            )  # Compiling can fail too, and must not do so because of an outdated catalog.
             untracked = bind_context.catalog.tracking(None)
             # A routine chooses the parameters' types by the fields that its row variables have.
             for type_ in plan.param_types:
@@ -269,7 +274,7 @@ class Planner:
         if executable.plan.wants_constants and source.literals:
             source.restore_literals(self._services, executable.plan.wants_constants)
             return self.executable(catalog, source, block)
-        block.use(executable.uses)
+        block.catalog_use.use(executable.uses)
         # A cached plan needs the catalog too, because its literals may name relations.
         self._context.use_catalog(catalog, block)
         return executable
@@ -290,7 +295,7 @@ class Planner:
         Privileges are not checked, because a client may prepare a statement before it switches to the role that runs
         it.
         """
-        catalog = await block.tracking_catalog()
+        catalog = await block.catalog_use.tracking_catalog()
         return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
 
     def _plan(
@@ -307,7 +312,7 @@ class Planner:
         try:
             node = self.node(source)
             _declare_parameters(bind_context, source, node)
-            may_lock_reads = block.explicit and not (block.reads_snapshots or block.read_only)
+            may_lock_reads = block.explicit and block.locks_reads and not block.read_only
             first_values = None if may_lock_reads else source.plain_values
             plan = plan_statement(bind_context, node, to_run=to_run, first_values=first_values)
             if source.folded is not None and len(bind_context.bound_lists) < len(source.folded.row_lists):
@@ -321,7 +326,7 @@ class Planner:
             return self._plan(catalog, source, block, to_run=to_run)
         except TxndbError as error:
             # The error may stem from an outdated catalog. In that case this raises, and the caller plans again.
-            block.use(frozenset(uses))
+            block.catalog_use.use(frozenset(uses))
             if not isinstance(error, SqlError | FeatureNotSupportedError):
                 raise
             if source.folded is None and not source.literals:

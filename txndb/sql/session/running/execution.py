@@ -31,6 +31,7 @@ from txndb.sql.executor.spill.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.blocks.block import ERRORS_WITHOUT_DATA, Block, SavepointMark
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.ending import leave_shortcut
 from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.shared.shortcut_exits import Shortcut
@@ -59,7 +60,7 @@ def begin_locking(block: Block, executable: Executable) -> None:
     if plan.locks and (block.txn is None or block.writes_refused or block.state.has_only_read):
         block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
     if executable.locked_references:
-        block.bypass_cache(executable.locked_references, writes=executable.writes_references)
+        block.catalog_use.bypass_cache(executable.locked_references, writes=executable.writes_references)
 
 
 class Execution:
@@ -91,7 +92,7 @@ class Execution:
         self.block = block
         if executes and (plan.locks or executable.locked_references):
             begin_locking(block, executable)
-        if block.own_ddl and block.must_lock_reads(plan):
+        if block.catalog_use.own_ddl and block.catalog_use.must_lock_reads(plan):
             self._lock_all_reads()
         self._may_restart = plan.skips_locked or (
             plan.rechecks_rows and type(exec_context.view) is StatementView
@@ -100,7 +101,7 @@ class Execution:
     def _lock_all_reads(self) -> None:
         x = self.exec_context
         statement_view = read_committed_view(x.view)
-        if statement_view is not None and self.block.has_one_snapshot:
+        if statement_view is not None and self.block.state.read_mode is ReadMode.ONE_SNAPSHOT:
             statement_view.lock_all_reads()
             return
         x.work.locks_all_reads = True
@@ -181,15 +182,16 @@ class Execution:
     async def _undo(self, mark: StatementMark, savepoint: SavepointMark | None) -> None:
         """Undo the statement, but keep its row locks. It needs no savepoint if it cannot have changed anything."""
         block = self.block
-        catalog = block.catalog
+        catalog_use = block.catalog_use
+        catalog = catalog_use.catalog
         mark.undo_in_memory()  # The notices must be gone even if the transaction turns out to be aborted.
         if savepoint is not None:
             await self.transactions.rollback_to(block, savepoint.name)
             block.open_objects = savepoint.open_objects  # ROLLBACK TO alone would keep their new positions.
         await mark.undo()
-        if block.catalog is not catalog:  # A function has run DDL.
+        if catalog_use.catalog is not catalog:  # A function has run DDL.
             context = self.transactions.context
-            self.exec_context.catalog = context.use_catalog(await block.current_catalog(), block)
+            self.exec_context.catalog = context.use_catalog(await catalog_use.current_catalog(), block)
 
     def keep_open(self) -> None:
         """Allow the destination to keep reading from `batches` after its `receive` has returned.
@@ -222,9 +224,9 @@ class Execution:
             stream = self.executable.stream(self.exec_context, to_the_end=to_the_end)
         try:
             async for rows in stream:
-                block.check_lease()
+                block.catalog_use.check_lease()
                 yield rows
-            block.check_lease()
+            block.catalog_use.check_lease()
             self._is_exhausted = True
             if self._ends_block:
                 await block.end_snapshot()

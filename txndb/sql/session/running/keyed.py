@@ -16,6 +16,7 @@ from txndb.sql.executor.context import StatementState
 from txndb.sql.executor.executable import Executable
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import leave_shortcut
 from txndb.sql.session.shared.shortcut_exits import Shortcut
@@ -29,9 +30,9 @@ def may_run_by_key(context: SessionContext, block: Block, executable: Executable
 
     Under snapshot isolation, writes need further checks (rule I1).
     """
-    if block.has_one_snapshot and not executable.read_only:
+    if block.state.read_mode is ReadMode.ONE_SNAPSHOT and not executable.read_only:
         return False
-    return executable.may_run_by_key and context.may_batch and not block.own_ddl
+    return executable.may_run_by_key and context.may_batch and not block.catalog_use.own_ddl
 
 
 def without_pauses(context: SessionContext, work: Callable[[], T]) -> T:

@@ -97,9 +97,10 @@ class QueryRunner:
         of that time.
         """
         context = self._context
+        catalog_use = block.catalog_use
         try:
-            if block.catalog is None:
-                await block.current_catalog()
+            if catalog_use.catalog is None:
+                await catalog_use.current_catalog()
             catalog, executable = (
                 historical
                 or self._planner.cached_plan(source, block)
@@ -134,7 +135,7 @@ class QueryRunner:
         execution.columns = columns
         execution.owns_block = owns_block
         outcome = await destination.receive(execution)
-        block.check_lease()
+        catalog_use.check_lease()
         return outcome
 
     # --- historical queries
@@ -189,7 +190,7 @@ class QueryRunner:
 
     async def _plan_at(self, read_ts: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
         block = self._transactions.new_block(read_only=True, at=read_ts)
-        catalog = await block.current_catalog(past=True)
+        catalog = await block.catalog_use.current_catalog(past=True)
         return block, catalog, await interruptible(partial(self._planner.executable, catalog, source, block))
 
     # --- statements that are prepared, or read in parts

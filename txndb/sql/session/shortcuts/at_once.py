@@ -21,6 +21,7 @@ from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.ending import end_statement, leave_shortcut
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner, columns_of, may_run
@@ -74,7 +75,10 @@ class AtOnce:
 
     def plan_by_key(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Return the catalog and the cached plan of a statement, if it may run by key in `block`."""
-        catalog = self._services.leases.current_catalog() if block.catalog is None else block.bound()
+        catalog_use = block.catalog_use
+        catalog = (
+            self._services.leases.current_catalog() if catalog_use.catalog is None else catalog_use.bound()
+        )
         if catalog is None:
             return None
         executable = self._planner.keyed_plan(catalog, source)
@@ -89,7 +93,8 @@ class AtOnce:
         if planned is None:
             return None
         catalog, executable = planned
-        if block.catalog is None and block.start_at_once() is not catalog:
+        catalog_use = block.catalog_use
+        if catalog_use.catalog is None and catalog_use.start_at_once() is not catalog:
             return None
         queries = self._transactions.queries
         if not executable.read_only and (queries.cursors or queries.portals):
@@ -98,10 +103,12 @@ class AtOnce:
             return None
         context.begin_statement(block, catalog, self._guard.began_us)
         context.label_locks(block, source.text)
-        view: KeyedView | None = None if block.reads_snapshots else block.txn or block.snapshot
+        view: KeyedView | None = None
         chosen: Executable | None = executable
         try:
-            if block.has_one_snapshot:
+            if block.state.read_mode is ReadMode.SERIALIZABLE:
+                view = block.txn or block.snapshot
+            elif block.state.read_mode is ReadMode.ONE_SNAPSHOT:
                 view = cast(KeyedView, block.statement_view())
             values = source.values(executable, pending.params, context.env)
             if executable.has_variants:
@@ -123,7 +130,7 @@ class AtOnce:
             pending.keyed = keyed
             pending.stage = Stage.ADMITTED
             return None
-        block.check_lease()
+        catalog_use.check_lease()
         return keyed_result(source, keyed, outcome)
 
     def _run_step(self, source: Source, block: Block | None) -> Result | None:

@@ -101,7 +101,11 @@ class Router:
             return False
         if 0 < self._context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
             return False
-        catalog = block.catalog if block is not None and block.started else services.leases.current_catalog()
+        catalog = (
+            block.catalog_use.catalog
+            if block is not None and block.started
+            else services.leases.current_catalog()
+        )
         executable = None if catalog is None else self._planner.valid_plan(catalog, source)
         return executable is not None and may_run_as_set(executable)
 

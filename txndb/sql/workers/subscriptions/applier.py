@@ -162,7 +162,7 @@ class Attempt:
 
     async def _resolve(self, relation: Relation) -> _Destination:
         self.relation = relation
-        catalog = await self._block.tracking_catalog()
+        catalog = await self._block.catalog_use.tracking_catalog()
         table = find_target(catalog, self._session.context.info.database_id, relation.schema, relation.name)
         tables = with_partitions(catalog, table)
         may_combine = not (
@@ -174,7 +174,7 @@ class Attempt:
     async def _compile(self, relation: Relation, destination: _Destination) -> Target:
         self.relation = relation
         table = destination.table
-        catalog = await self._block.tracking_catalog()
+        catalog = await self._block.catalog_use.tracking_catalog()
         target = self._targets.get(table.id)
         if (
             target is None
@@ -184,7 +184,7 @@ class Attempt:
             with as_owner(self._session, self._block, table):
                 target = Target(self._session, catalog, table, relation, self._generated)
             self._targets[table.id] = target
-        self._block.use(target.executable.uses)
+        self._block.catalog_use.use(target.executable.uses)
         destination.target = target
         return target
 
@@ -231,8 +231,9 @@ class Attempt:
     async def _write(self, target: Target, messages: list[RowChange]) -> None:
         block = self._block
         self.relation = target.relation
-        catalog = await block.current_catalog()
-        if block.own_ddl and not target.executable.inputs.unchanged_in(catalog):  # A function has run DDL.
+        catalog = await block.catalog_use.current_catalog()
+        if block.catalog_use.own_ddl and not target.executable.inputs.unchanged_in(catalog):
+            # A function has run DDL.
             target = await self._compile(target.relation, await self._resolve(target.relation))
         x = self._session.context.exec_context(block, catalog, ())
         writer = TableWriter(target, x, self.skips)

@@ -35,7 +35,7 @@ async def run_ddl_step(
         c = await ddl_context(session, used, "DDL")
         result = await step(c)
         if c.changed:
-            used.set_catalog(c.catalog)
+            used.catalog_use.set_catalog(c.catalog)
         return result
 
     if block is not None:

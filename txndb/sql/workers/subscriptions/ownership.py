@@ -20,16 +20,20 @@ def as_owner(session: Session, block: Block, table: TableDesc) -> Iterator[None]
     context = session.context
     settings = context.settings
     before = dict(settings.values), dict(settings.replaced)
+    catalog_use = block.catalog_use
     try:
-        with context.identity.acting_as(block.catalog, table.owner_id):
+        with context.identity.acting_as(catalog_use.catalog, table.owner_id):
             yield
     finally:
         session.notices.clear()
         if (settings.values, settings.replaced) != before:
             settings.values, settings.replaced = before
             session.transactions.settings_changed()
-    assert block.catalog is not None
-    if block.own_ddl and block.catalog.schema(context.info.temporary, context.info.database_id) is not None:
+    assert catalog_use.catalog is not None
+    if (
+        catalog_use.own_ddl
+        and catalog_use.catalog.schema(context.info.temporary, context.info.database_id) is not None
+    ):
         raise sql_error(
             SqlState.INSUFFICIENT_PRIVILEGE, "a subscription's triggers cannot create temporary objects"
         )
@@ -42,6 +46,6 @@ async def run_deferred_as_owners(
     while check := next(
         (check for check in block.deferred.waiting if table_ids is None or check.table_id in table_ids), None
     ):
-        catalog = await block.tracking_catalog()
+        catalog = await block.catalog_use.tracking_catalog()
         with as_owner(session, block, table_of(catalog, check.table_id)):
             await run_deferred_checks(session.context.exec_context(block, catalog, ()), [check.constraint_id])

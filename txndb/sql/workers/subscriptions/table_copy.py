@@ -116,7 +116,7 @@ class TableCopy:
 
     async def _compile(self, relation: Relation, block: Block) -> tuple[ExecContext, Target]:
         block.write_txn("COPY")
-        catalog = await block.tracking_catalog()
+        catalog = await block.catalog_use.tracking_catalog()
         self._check_unaltered(catalog)
         if self._compiled is None or self._compiled[0] is not catalog.stamp:
             staging = catalog.tracking(None).with_changes(self._staged, ())

@@ -62,4 +62,4 @@ def install_new_storage(block: Block, c: DdlContext) -> None:
     """Finish a change that has given tables new index ids."""
     record_collation_versions(c, c.x.catalog)
     store_changes(c, c.x.catalog)
-    block.set_catalog(c.catalog)
+    block.catalog_use.set_catalog(c.catalog)

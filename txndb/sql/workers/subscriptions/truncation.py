@@ -33,7 +33,7 @@ async def apply_truncate(
 
     The others may reference them, because a table that was copied after the TRUNCATE has to keep its rows (rule X22).
     """
-    catalog = await block.tracking_catalog()
+    catalog = await block.catalog_use.tracking_catalog()
     tables = {part.id: part for table in wanted for part in with_partitions(catalog, table)}
     named_ids = {part.id for table in named for part in with_partitions(catalog, table)}
     await _fire(session, block, tables.values(), Triggers.begin)
@@ -61,6 +61,6 @@ async def _fire(
         await run_after_checks(x)
 
     for table in tables:
-        x = session.context.exec_context(block, await block.tracking_catalog(), ())
+        x = session.context.exec_context(block, await block.catalog_use.tracking_catalog(), ())
         with as_owner(session, block, table):
             await routines_of(x.env).entered(x, partial(fire, x, table), [table.id])

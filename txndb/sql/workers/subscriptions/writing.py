@@ -278,7 +278,7 @@ async def run_as_statement(
     work: Callable[[], Coroutine[Any, Any, None]],
 ) -> None:
     """Run a writer's work so that it can call the functions of the table's owner, and then run its checks."""
-    block.use(target.executable.uses)
+    block.catalog_use.use(target.executable.uses)
     watches = target.fires_triggers or target.router is not None
 
     async def write(x: ExecContext) -> None:

@@ -117,10 +117,11 @@ class StatementBatch(ABC):
         lease. They run in their own transactions.
         """
         block = self._block
-        lease = block.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
+        catalog_use = block.catalog_use
+        lease = catalog_use.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
         if lease is None:
             raise TxndbError("the node has no catalog lease")
-        catalog = block.catalog = block.base = lease.catalog
+        catalog = catalog_use.catalog = catalog_use.base = lease.catalog
         catalog.name_types()
         last_checked = None
         for statement in list(self._statements):
@@ -210,7 +211,7 @@ class ReadBatch(StatementBatch):
                 statement.call(read)
 
     async def _commit(self) -> None:
-        self._block.check_lease()
+        self._block.catalog_use.check_lease()
         self._block.release()
 
 
@@ -350,7 +351,7 @@ class WriteBatch(StatementBatch):
         return True
 
     async def _commit(self) -> None:
-        self._block.check_lease()
+        self._block.catalog_use.check_lease()
         try:
             with self._txn.nowait_scope():
                 await self._block.commit(batch_size=len(self._statements))

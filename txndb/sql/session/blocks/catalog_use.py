@@ -1,0 +1,480 @@
+"""A transaction's use of the catalog: its lease, its own DDL, and the reference tables that the lease covers.
+
+Invariants:
+1. All statements see the catalog version of one catalog lease, plus the transaction's own DDL (rule K6). A newer lease
+   may replace it if every object used so far is the same in both versions (rule D9).
+2. Once the transaction has yielded, it sees the catalog as of that snapshot (rule K10).
+3. A reference table that the transaction has locked or written is no longer read from the cache (rule N9).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Sequence
+from typing import Final, Protocol, TypeVar
+
+from txndb.errors import (
+    InternalError,
+    LockTimeoutError,
+    RetryError,
+)
+from txndb.memory.holdings import Charge
+from txndb.primitives.ids import Timestamp
+from txndb.releases.versions import Since
+from txndb.sql.catalog.acl.historical import with_privileges_of
+from txndb.sql.catalog.compat import with_older_spellings
+from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.leases import CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.store import write_changes
+from txndb.sql.catalog.temporary import is_private
+from txndb.sql.plan.physical import Plan
+from txndb.sql.session.blocks import migrations, reference_tables
+from txndb.sql.session.blocks.block_state import BlockState, ReadMode
+from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
+from txndb.sql.session.shared.services import SqlServices
+from txndb.txn.api import ReadView, Snapshot, Span, Txn
+
+T = TypeVar("T")
+
+NO_TABLES: Final[frozenset[int]] = frozenset()
+
+
+class CatalogMark(Protocol):
+    """The part of a savepoint that concerns the catalog."""
+
+    catalog: Catalog | None
+    written_references: frozenset[int]
+    definition_bytes: int
+
+
+class CatalogUse:
+    """The catalog as one transaction sees it. Exactly one of `txn` and `snapshot` is set.
+
+    It does not refer to its `Block`, so that a finished transaction is freed without the garbage collector.
+    """
+
+    __slots__ = (
+        "_savepoints",
+        "_services",
+        "_state",
+        "base",
+        "catalog",
+        "definitions",
+        "hidden_indexes",
+        "lease",
+        "lock_wait_us",
+        "must_be_newest",
+        "own_ddl",
+        "snapshot",
+        "txn",
+        "uncached_references",
+        "uses_sequences",
+        "written_references",
+        "yield_after_us",
+    )
+
+    def __init__(
+        self,
+        services: SqlServices,
+        state: BlockState,
+        txn: Txn | None,
+        snapshot: Snapshot | None,
+        savepoints: Sequence[CatalogMark],
+    ) -> None:
+        self._services = services
+        self._state = state
+        self.txn = txn
+        self.snapshot = snapshot
+        self._savepoints = savepoints
+        """The transaction's current savepoints, whose catalogs must follow the lease to a newer version."""
+        self.hidden_indexes: HiddenIndexes | None = None
+        self.lease: CatalogLease | None = None
+        self.catalog: Catalog | None = None
+        self.base: Catalog | None = None
+        """The leased catalog. `catalog` is this plus the transaction's own DDL."""
+        self.must_be_newest = False
+        """Whether the transaction must start with the newest catalog version, because it is the retry of one whose
+        catalog turned out to be outdated while a statement ran.
+        """
+        self.own_ddl = False
+        self.written_references = self.uncached_references = NO_TABLES
+        """The ids of the reference tables that the transaction has written to, and of those that it no longer reads
+        from the cache (rule N9).
+        """
+        self.definitions: Charge | None = None
+        """The memory of the descriptors that the transaction's DDL has made."""
+        self.uses_sequences = False
+        """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
+        self.lock_wait_us = 0
+        self.yield_after_us = 0
+
+    @property
+    def _view(self) -> ReadView:
+        view = self.snapshot if self.txn is None else self.txn
+        assert view is not None
+        return view
+
+    @property
+    def has_yielded(self) -> bool:
+        """Whether the transaction has released its locks, so that its lease must stay at the version that it has."""
+        return self.txn is not None and self.txn.has_yielded
+
+    # --- taking and renewing the lease
+
+    async def current_catalog(self, *, past: bool = False) -> Catalog:
+        """Return the catalog that statements resolve names in, including the transaction's own DDL.
+
+        The first call takes a catalog lease. With `past`, that is the catalog as of the snapshot's timestamp, with
+        today's privileges.
+        """
+        if self.catalog is None:
+            leases = self._services.leases
+            age = self.txn.age if self.txn is not None else None
+            if past:
+                self._state.reads_past = True
+                lease = await leases.acquire_at(self._view)
+                lease.catalog = await _with_present_privileges(self._services, lease.catalog)
+            else:
+                cached = leases.cached(age)
+                lease = (
+                    cached
+                    if cached is not None
+                    else await self._wait_for_lease(leases.acquire(age, self._view))
+                )
+            self._start_with(lease)
+            if self.must_be_newest and not lease.is_newest():
+                await self.renew()
+        elif self.lease is not None and self.lease.catalog is not self.base:
+            await self._rebase(self.lease)
+        assert self.catalog is not None
+        self.catalog.name_types()
+        return self.catalog
+
+    def _start_with(self, lease: CatalogLease) -> None:
+        self.lease = lease
+        self.catalog = self.base = lease.catalog
+        self.allow_yield()
+
+    def start_at_once(self) -> Catalog | None:
+        """Take the first catalog lease if the node holds one, and return its catalog."""
+        lease = self._services.leases.cached(self.txn.age if self.txn is not None else None)
+        if lease is not None:
+            self._start_with(lease)
+        return self.catalog
+
+    def allow_yield(self) -> None:
+        """Let a serializable transaction that has only read yield its locks, with its current delay (rule K10)."""
+        if (
+            self._state.has_only_read
+            and self._state.read_mode is ReadMode.SERIALIZABLE
+            and self.txn is not None
+            and self.lease is not None
+        ):
+            self.txn.allow_yield(self.lease, self.yield_after_us)
+
+    def bound(self) -> Catalog | None:
+        """Return what `current_catalog` would, without waiting. Return None if a lease must first be acquired, or if
+        the lease has moved to a newer catalog version.
+        """
+        return self.catalog if self.lease is not None and self.lease.catalog is self.base else None
+
+    async def catalog_for(self, *uses: LookupKey) -> Catalog:
+        """Return a catalog in which the look-ups `uses` are up to date, renewing the lease if necessary.
+
+        Later look-ups in the returned catalog are recorded as dependencies of the transaction.
+        """
+        while True:
+            catalog = await self.current_catalog()
+            try:
+                self.use(frozenset(uses))
+            except CatalogOutdatedError:
+                await self.renew()
+            else:
+                return catalog.tracking(self.lease.noted) if self.lease is not None else catalog
+
+    async def tracking_catalog(self) -> Catalog:
+        """Return the newest catalog, which records each look-up as a dependency of the transaction.
+
+        This is for statements that cannot say in advance which objects they will look up.
+        """
+        catalog = await self.current_catalog()
+        if self.lease is None:
+            return catalog
+        if not self.lease.is_newest():
+            await self.renew()
+            catalog = await self.current_catalog()
+        return catalog.tracking(self.lease.noted)
+
+    async def catch_up(self) -> None:
+        """Make the next statement see the temporary objects of all sessions as they are now, as DDL must (rule D12)."""
+        await self._wait_for_lease(
+            self._services.leases.catch_up(self.txn.age if self.txn is not None else None)
+        )
+
+    async def renew(self) -> None:
+        """Switch to a lease on a newer catalog version. Raise `RetryError` if an object that the transaction has used
+        is different there (rule D9).
+        """
+        lease = self.lease
+        assert lease is not None
+        leases = self._services.leases
+        if lease.catalog is not self.base:
+            new_lease = lease  # the lease was already carried over
+        elif self.has_yielded or (self.snapshot is not None and self.snapshot.timestamp is not None):
+            self.check_lease()
+            new_lease = await leases.acquire_at(
+                self._view
+            )  # a fixed timestamp needs the catalog as of then (S2)
+            new_lease.noted = lease.noted
+            new_lease.planned = lease.planned
+        else:
+            new_lease = await self._wait_for_lease(leases.renew(lease))
+            if self.has_yielded:  # It yielded during the wait, so its lease has not moved.
+                await self.renew()
+                return
+        self.lease = new_lease
+        if new_lease.catalog is not self.base:
+            await self._rebase(new_lease)
+
+    async def _rebase(self, lease: CatalogLease) -> None:
+        """Reapply the transaction's DDL to the lease's newer catalog, in which all that the DDL read is unchanged."""
+        if self.hidden_indexes is not None:
+            await self.hidden_indexes.load_catalog(self._services)
+            self.hidden_indexes.follow(lease.catalog)
+        catalog = lease.catalog
+        before = self.base
+        self.base = catalog
+        assert before is not None and self.catalog is not None
+        for mark in self._savepoints:
+            if mark.catalog is not None:
+                mark.catalog = mark.catalog.rebased(before, catalog)
+        self.catalog = self.catalog.rebased(before, catalog)
+        self.mark_newer_facts()
+
+    def mark_newer_facts(self) -> None:
+        """Under snapshot isolation, mark in the catalog what is newer than the snapshot (rule S3)."""
+        if self.hidden_indexes is not None and self.catalog is not None:
+            self.catalog = self.catalog.with_newer_facts(self.hidden_indexes.newer_facts)
+
+    async def _wait_for_lease(self, waiting: Awaitable[T]) -> T:
+        """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
+        task = asyncio.current_task()
+        self._services.lease_waiters.add(task)
+        try:
+            async with asyncio.timeout(self.lock_wait_us / 1e6 if self.lock_wait_us else None):
+                return await waiting
+        except TimeoutError:
+            raise LockTimeoutError(detail="It waited for the catalog, which is being changed.") from None
+        finally:
+            self._services.lease_waiters.discard(task)
+
+    # --- checking statements against the lease
+
+    @property
+    def has_used_catalog(self) -> bool:
+        """Whether the transaction's read set has any catalog object, so that DDL might wait for it (rule D9)."""
+        return self.lease is not None and not self.lease.is_unused()
+
+    def may_use(self, uses: frozenset[LookupKey]) -> bool:
+        """Return whether a plan that depends on the catalog look-ups `uses` is valid under the current lease.
+
+        If so, record them in the lease, so that DDL on those objects conflicts with this transaction (rule D9).
+        """
+        lease = self.lease
+        if lease is not None and (uses not in lease.planned or lease.catalog is not self.base):
+            if lease.catalog is not self.base or not lease.may_use(uses):
+                return False
+            lease.planned[uses] = lease.catalog
+        return True
+
+    def may_read_catalog(self) -> bool:
+        """Return whether a statement may read arbitrary catalog objects, as a query on pg_class does.
+
+        That requires the newest catalog version. If the answer is yes, this also fixes the snapshot's timestamp, so
+        that the transaction keeps seeing this version (rule D10).
+        """
+        if self.lease is not None and not self.lease.is_newest():
+            return False
+        if self.snapshot is not None:
+            self.snapshot.fix()
+        return True
+
+    def use(self, uses: frozenset[LookupKey]) -> None:
+        """Record the catalog look-ups of a plan that is about to run, or of a statement whose planning failed.
+
+        Raise `CatalogOutdatedError` if they may be out of date. The caller must then call `renew` and plan again.
+        """
+        if not self.may_use(uses):
+            raise CatalogOutdatedError("the catalog changed before the statement ran")
+
+    def check_lease(self) -> None:
+        """Raise a retryable error unless the catalog lease covers the data that was read. Call this before returning
+        any data.
+
+        A snapshot's timestamp must lie within the lease, or the rows could belong to another schema (rules D1, S2).
+        """
+        if self.lease is None:
+            return
+        # RESTART or DROP may have deleted a sequence's counter meanwhile.
+        if self.snapshot is None or self.uses_sequences:
+            self.check_not_ended()
+        if self.snapshot is None:
+            return
+        snapshot_ts = self.snapshot.timestamp
+        if snapshot_ts is None:
+            if self.lease.is_outdated():
+                raise CatalogOutdatedError("the catalog changed while the statement ran")
+            return
+        if not self.lease.not_before <= snapshot_ts <= self.lease.not_after:
+            raise RetryError("the catalog changed while the statement ran")
+        self.lease.note_use(snapshot_ts)
+
+    def check_not_ended(self) -> None:
+        """Raise `RetryError` if the transaction's catalog lease has ended.
+
+        The transaction then cannot commit, and the data that it read may belong to a later schema or have been dropped
+        (rules D1, K4). The clock alone cannot be trusted, because it may lag by more than its error bound. So the
+        newest timestamp that was read is checked too, since data is only dropped above the lease's end (rules T5, D4).
+        """
+        lease = self.lease
+        if lease is not None and not lease.is_usable(0 if self.txn is None else self.txn.newest):
+            raise RetryError("the transaction outlived its catalog lease", hint="Retry the transaction.")
+
+    # --- reference tables
+
+    def reference_view(self, table: TableDesc, ordinary: ReadView) -> ReadView | None:
+        """Return a view that reads a reference table without locks, or None if `ordinary` must be used (rule N9)."""
+        if (
+            self.lease is None
+            or table.id in self.uncached_references
+            or (self.own_ddl and self._state.read_mode is ReadMode.ONE_SNAPSHOT)
+        ):
+            return None
+        return reference_tables.leased_view(self._services, self.lease, table, ordinary)
+
+    def reference_values(
+        self, table: TableDesc, span: Span, keys: list[bytes], snapshot_ts: Timestamp | None
+    ) -> list[bytes | None] | None:
+        """Read keys of the index with the span `span`, if `reference_view` would find them in the node's cache."""
+        lease = self.lease
+        if (
+            lease is None
+            or table.id in self.uncached_references
+            or not reference_tables.add_to_read_set(lease, table)
+        ):
+            return None
+        if snapshot_ts is not None and not reference_tables.is_in_force_at(lease, snapshot_ts):
+            return None
+        copy = self._services.references.loaded_copy(table, span)
+        return None if copy is None else copy.get(keys)
+
+    def bypass_cache(self, table_ids: frozenset[int], *, writes: bool) -> None:
+        """Begin a statement that locks rows of these reference tables, or that `writes` to one of them.
+
+        A writer will commit as DDL, which waits for older users. So they must be able to wound it.
+        """
+        self.uncached_references |= table_ids
+        if writes and self.txn is not None:
+            self.txn.waits.no_wound = False
+
+    def note_reference_write(self, table: TableDesc) -> None:
+        """Record that rows of a reference table were written, so that the commit raises its version."""
+        assert self.catalog is not None
+        own = self.catalog.descriptors.get(table.id)
+        # A subscription fills indexes that no descriptor names yet. Installing them changes the descriptor anyway.
+        if isinstance(own, TableDesc) and own.primary.id == table.primary.id:
+            self.written_references |= {table.id}
+            self.bypass_cache(self.written_references, writes=True)
+
+    async def _raise_reference_versions(self, txn: Txn, lease: CatalogLease) -> None:
+        """Give each reference table that the transaction has changed a new version, which makes the commit DDL."""
+        catalog = await self.current_catalog()
+        assert self.base is not None
+        tables = reference_tables.with_next_versions(
+            self.base, catalog.tracking(lease.noted), self.written_references
+        )
+        if tables:
+            write_changes(txn, tables, ())
+            self.set_catalog(catalog.with_changes(tables, ()))
+            lease.is_private = False
+
+    # --- the transaction's own DDL
+
+    def set_catalog(self, catalog: Catalog) -> None:
+        """Install the catalog that the transaction's own DDL produced."""
+        if self.txn is None:
+            raise InternalError("DDL changed the catalog of a read-only transaction")
+        self.catalog = catalog
+        self.own_ddl = True
+        self.mark_newer_facts()
+
+    def must_lock_reads(self, plan: Plan) -> bool:
+        """Whether the plan reads a table that this transaction has altered.
+
+        Such a statement must lock what it reads, because others still write under the old definition (rule D11).
+        """
+        assert self.base is not None and self.catalog is not None
+        altered = migrations.altered_tables(self.base, self.catalog)
+        return bool(altered if plan.scanned_tables is None else altered & plan.scanned_tables)
+
+    def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
+        """Whether this transaction's uncommitted DDL added the foreign key or changed the table that it references.
+
+        Other transactions may then change the referenced rows without knowing of the constraint (rule D11).
+        """
+        if not self.own_ddl:
+            return False
+        assert self.base is not None and self.catalog is not None
+        return migrations.is_uncommitted(self.base, self.catalog, table, foreign_key)
+
+    async def note_private_ddl(self, temporary_schema: str) -> None:
+        """Before the commit, decide whether the transaction's DDL concerns only its own session (rule D12)."""
+        if self.lease is not None and self._services.kv.version_in_use >= Since.PRIVATE_DDL:
+            catalog = (await self.current_catalog()).tracking(self.lease.noted)
+            assert self.base is not None
+            self.lease.is_private = is_private(self.base, catalog, temporary_schema)
+
+    def changes(self) -> Iterable[tuple[Descriptor | None, Descriptor | None]]:
+        """Return each descriptor that the transaction's DDL has changed, as it was before and as it is now."""
+        assert self.base is not None and self.catalog is not None
+        return self.catalog.changes_since(self.base)
+
+    # --- ending
+
+    def rollback_to(self, mark: CatalogMark) -> None:
+        """Undo the DDL and the writes to reference tables since a savepoint."""
+        self.catalog = self.base if mark.catalog is None else mark.catalog
+        self.mark_newer_facts()
+        if self.definitions is not None:
+            self.definitions.resize(mark.definition_bytes, may_refuse=False)
+        self.written_references = mark.written_references
+
+    async def revoke_outdated_leases(self) -> None:
+        """As the last step before the commit, revoke the leases that the transaction's changes outdate (rule D2)."""
+        assert self.txn is not None and self.lease is not None
+        await self._raise_reference_versions(self.txn, self.lease)
+        if self.own_ddl:
+            assert self.base is not None and self.catalog is not None
+            changes = write_set(self.base, self.catalog)
+            self.lease.changes = with_older_spellings(self._services.kv.version_in_use, changes)
+            await self._services.leases.revoke(self.txn, self.lease)
+
+    def release(self) -> None:
+        """Release the lease, and the memory of the transaction's descriptors."""
+        self.definitions = None
+        if self.lease is not None:
+            # `check_lease` has noted a snapshot's timestamp.
+            self._services.leases.release(self.lease, Timestamp(0))
+            self.lease = None
+
+
+async def _with_present_privileges(services: SqlServices, past: Catalog) -> Catalog:
+    present = CatalogUse(
+        services, BlockState(may_yield=False), txn=None, snapshot=services.kv.snapshot(), savepoints=()
+    )
+    try:
+        return with_privileges_of(await present.tracking_catalog(), past)
+    finally:
+        present.release()
