@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import pwd
+import shlex
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -12,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 
+from tests.support.waiting import wait_until
 from txndb.testing.cluster import free_port
 
 REFERENCE_VERSION = 15
@@ -79,16 +82,48 @@ class PostgresServers:
         ).returncode
 
     def start(self, name: str, options: str) -> int:
-        """Start the server of the data directory `name` on a free loopback port, and return the port."""
+        """Start the server of the data directory `name` on a free loopback port, and return the port.
+
+        The server is a child of this process. pg_ctl would detach it, and its processor time would not be counted.
+        """
         data = self.home / name
-        pg_ctl = ("pg_ctl", "-D", data, "-w")
+        program = postgres_program("postgres", self._version)
         for _ in range(START_ATTEMPTS_MAX):  # retry if another process takes the chosen port first
             port = free_port()
-            listen = f"-p {port} -k {self.home} -c listen_addresses=127.0.0.1"
-            if self.run(*pg_ctl, "-l", data / "log", "-o", f"{listen} {options}", "start", check=False) == 0:
-                self._running.callback(self.run, *pg_ctl, "-m", "immediate", "stop", check=False)
+            listen = ("-p", str(port), "-k", self.home, "-c", "listen_addresses=127.0.0.1")
+            with (data / "log").open("ab") as log:
+                if self._user is not None:
+                    shutil.chown(log.name, self._user)
+                server = subprocess.Popen(
+                    [program, "-D", data, *listen, *shlex.split(options)],
+                    user=self._user,
+                    cwd=self.home,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                )
+            self._running.callback(_stop_immediately, server)
+            if _becomes_ready(server, data):
                 return port
         raise RuntimeError("PostgreSQL did not start")
+
+
+def _becomes_ready(server: subprocess.Popen[bytes], data: Path) -> bool:
+    """Wait until the server has started or failed. Like pg_ctl, this reads the status that ends its lock file."""
+
+    def is_ready() -> bool:
+        try:
+            return (data / "postmaster.pid").read_text().rstrip().endswith(("\nready", "\nstandby"))
+        except FileNotFoundError:
+            return False
+
+    wait_until(lambda: server.poll() is not None or is_ready())
+    return server.poll() is None
+
+
+def _stop_immediately(server: subprocess.Popen[bytes]) -> None:
+    server.send_signal(signal.SIGQUIT)
+    server.wait(BOUND_S)
 
 
 @contextmanager
