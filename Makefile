@@ -1,6 +1,6 @@
 # Two commands do everything on a machine that has Python >= 3.11 and make:
 #   make demo    a three-node cluster that loses its leader under load
-#   make test    the quick tests, which take four to nine minutes on two cores
+#   make test    the quick tests, which take two to five minutes on two cores
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
 # runs txndb faster than a default build from source, such as pyenv's.
@@ -24,6 +24,8 @@ SOAK_ARGS ?=
 CANARY_ARGS ?=
 FUZZ_ARGS ?=
 LEDGER_ARGS ?=
+# These arguments of pytest select the tests that `make durations` measures.
+TESTS ?= -m unrecorded
 # A third worker uses the time in which the tests of real processes leave two cores idle.
 WORKERS ?= 3
 PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
@@ -31,12 +33,13 @@ PYTEST_ARGS ?= -n $(WORKERS) --dist worksteal
 PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
 SLOW := slow
 LIVE := live_postgres or old_releases
+RECORDS := check
 # Collecting the whole suite takes each worker ten seconds, so a target with few tests names their files.
 files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | sort)
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-slow test-alone test-all test-live records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -72,7 +75,19 @@ test-all: test
 	$(MAKE) test-slow
 
 test-live: $(STAMP)
-	$(PYTEST) -m '$(LIVE) or recorded' --postgres=check $(PYTEST_ARGS)
+	$(PYTEST) -m '$(LIVE) or recorded' --postgres=$(RECORDS) $(PYTEST_ARGS)
+
+# This runs what `.ci/run` leaves out.
+release-check: $(STAMP)
+	$(PYTEST) -m 'breadth and not fuzz' $(PYTEST_ARGS)
+	$(PYTEST) -m 'recorded and not live_postgres' --postgres=check $(PYTEST_ARGS)
+	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
+	$(MAKE) sim SIM_ARGS="--seeds 31-100 --jobs 2"
+
+# The exit status 5 means that there was no test to measure.
+durations: $(STAMP)
+	$(PYTEST) -q -p no:randomly --record-durations $(TESTS) || [ $$? = 5 ]
+	$(PYTEST) --collect-only -qq --fit-budgets >/dev/null
 
 # Records that the run has not rewritten belong to no test any more.
 records: $(STAMP)

@@ -15,11 +15,12 @@ from tests.support import golden
 
 pytest_plugins = [
     "tests.support.plain_imports",  # It comes first, because the others import txndb.
+    "tests.support.skips",  # pytest must load a plugin before another one imports it.
     "tests.support.client.fixtures",
+    "tests.support.durations",
     "tests.support.postgres.plugin",
-    "tests.support.skips",
-    "tests.support.slow",
     "tests.support.sql.colocating",
+    "tests.support.tiers",
 ]
 
 

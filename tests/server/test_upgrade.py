@@ -9,30 +9,14 @@ from pathlib import Path
 import pytest
 
 import txndb
-from tests.support.skips import FIRST_RELEASE, Capability, require
+from tests.support.releases import RELEASES
+from tests.support.skips import Capability, require
 from txndb.errors import StoreError
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 
-RELEASES = {
-    1: FIRST_RELEASE,
-    3: "981752a",
-    4: "23efe29",
-    5: "603c21b",
-    6: "c01c7b5",
-    7: "8ba707d",
-    8: "acdc7a5b",
-    9: "4d5801f6",
-    10: "a76a5f56",
-    11: "a7836d99",
-    12: "2ad77b84",
-    13: "02d59365",
-    14: "ae53ddc7",
-    15: "94ab4caa",
-    16: "a940255f",
-}
-"""The Git commit that stands for each earlier release, by that release's cluster version."""
+VERSIONS_IN_GATE = (min(RELEASES), *sorted(RELEASES)[-2:])
 
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
     CREATE TABLE child (k int REFERENCES parent ON DELETE CASCADE); CREATE UNIQUE INDEX ON child ((k + 1)) WHERE k > 0;
@@ -82,7 +66,13 @@ def write_pairs(url, acknowledged, stop, progress, is_starting):
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize(
+    "version",
+    [
+        pytest.param(version, marks=pytest.mark.gate if version in VERSIONS_IN_GATE else pytest.mark.breadth)
+        for version in RELEASES
+    ],
+)
 @pytest.mark.old_releases
 def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):
     nodes, acknowledged, stop, progress = {}, [], threading.Event(), threading.Condition()

@@ -5,21 +5,28 @@ setting too, unless the name of their section ends in "with the setting".
 
 The comparison covers rows, column names and types, command tags, SQLSTATEs, error positions, notices and the
 transaction status. Known differences are marked in the files, and an obsolete mark fails the test. A statement marked
-as refused must fail with 0A000 and a position.
+as refused must fail with 0A000 and a position. One marked as different must give the answer that `make golden` has
+written to `tests/golden/differences`.
 
 The simple protocol lifts a statement's literals and the extended protocol does not, so every statement that both can
 send is tested both ways. Where PostgreSQL answers both alike, txndb must too, including the text of an error.
+
+`make test` runs each section in one protocol mode, and the slow tests run it in all three.
 """
 
 from __future__ import annotations
 
 import re
+import zlib
+from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from tests.support.golden import GOLDEN_DIR, check_golden_file
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.server import NEWEST_VERSION, REFERENCE_VERSION
 from tests.support.postgres.statements import recorded_section, run_in_empty_database
@@ -27,9 +34,8 @@ from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
 FILES = sorted((Path(__file__).parent / "postgres").glob("*.txt"))
-SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
 FILES_18 = sorted((Path(__file__).parent / "postgres18").glob("*.txt"))
-SECTIONS_18 = [(path, name) for path in FILES_18 for name, _ in wire.read(path)]
+SECTIONS = {path: dict(wire.read(path)) for path in FILES + FILES_18}
 FILES_WITH_STATEMENTS_BY_KEY = ("changes", "foreignkeys", "index_expressions", "locking", "sideeffects")
 
 
@@ -61,40 +67,85 @@ def _alike(first: wire.Outcome, second: wire.Outcome) -> bool:
     return first.same(second) and first_message == second_message
 
 
+def _answer_text(statement: wire.Statement, mode: str, outcome: wire.Outcome) -> str:
+    lines = [f"{mode}: {statement.sql}"]
+    for answer in outcome.answers:
+        code, position = answer.error
+        lines += [repr(column) for column in answer.columns]
+        lines += [repr(row) for row in answer.rows]
+        lines.append(
+            f"ERROR {code} at position {position or 'none'}: {outcome.message}" if code else answer.tag
+        )
+    lines += [f"{severity} {code}" for severity, code in outcome.notices]
+    lines += [f"notification {notification}" for notification in outcome.notifications]
+    lines.append(f"status {outcome.status}")
+    return "\n  ".join(lines) + "\n"
+
+
+def _check_known_differences(
+    path: Path,
+    statements: list[wire.Statement],
+    modes: tuple[str, ...],
+    actual: dict[tuple[int, str], wire.Outcome],
+) -> None:
+    """Compare the answers to the statements marked `! differs` with the golden file, which holds all protocol modes."""
+    answers = [
+        _answer_text(statement, mode, actual[statement.line, mode])
+        for statement in statements
+        for mode in modes
+        if statement.known == "differs" and statement.fits(mode)
+    ]
+    if answers and modes == wire.MODES:
+        check_golden_file(path, "".join(answers))
+    else:
+        for answer in answers:
+            assert answer in path.read_text("utf-8"), f"`make golden` rewrites {path.name}"
+
+
+def _quick_mode(name: str, statements: list[wire.Statement]) -> str:
+    """Return the section's mode in `make test`. A checksum chooses among those that can send the most statements."""
+    counts = Counter(mode for statement in statements for mode in statement.modes)
+    modes = [mode for mode in wire.MODES if counts[mode] == max(counts.values())]
+    return modes[zlib.crc32(name.encode()) % len(modes)]
+
+
+def _cases(path: Path) -> Iterator[object]:
+    """Yield the parameters of the tests for each section of a file."""
+    is_18 = path in FILES_18
+    options = "-c txndb.compatibility=postgres18" if is_18 else ""
+    for name, statements in SECTIONS[path].items():
+        title = f"18-{path.stem}-{name}" if is_18 else f"{path.stem}-{name}"
+        mode = _quick_mode(name, statements)
+        yield pytest.param(
+            path, name, (mode,), options, id=f"{title}-{mode}", marks=pytest.mark.representative
+        )
+        marks = [pytest.mark.slow]
+        if any(statement.known == "differs" for statement in statements):
+            marks.append(pytest.mark.golden)
+        in_all_modes = partial(pytest.param, path, name, wire.MODES, marks=marks)
+        yield in_all_modes(options, id=title, marks=[*marks, pytest.mark.gate])
+        if is_18 and not name.endswith("with the setting"):
+            yield in_all_modes("", id=f"{title} without the setting")
+        if not is_18 and path.stem in FILES_WITH_STATEMENTS_BY_KEY:
+            yield in_all_modes("-c txndb.batch_statements=off", id=f"{title} without shortcuts")
+
+
 @pytest.mark.process
 @pytest.mark.parametrize(
-    ("path", "name", "options"),
-    [pytest.param(path, name, "", id=f"{path.stem}-{name}") for path, name in SECTIONS]
-    + [
-        pytest.param(
-            path,
-            name,
-            "-c txndb.batch_statements=off",
-            id=f"{path.stem}-{name} without shortcuts",
-            marks=pytest.mark.slow,
-        )
-        for path, name in SECTIONS
-        if path.stem in FILES_WITH_STATEMENTS_BY_KEY
-    ]
-    + [
-        pytest.param(path, name, "-c txndb.compatibility=postgres18", id=f"18-{path.stem}-{name}")
-        for path, name in SECTIONS_18
-    ]
-    + [
-        pytest.param(path, name, "", id=f"18-{path.stem}-{name} without the setting", marks=pytest.mark.slow)
-        for path, name in SECTIONS_18
-        if not name.endswith("with the setting")
-    ],
+    ("path", "name", "modes", "options"), [case for path in SECTIONS for case in _cases(path)]
 )
 def test_statements_match_postgres(
     path: Path,
     name: str,
+    modes: tuple[str, ...],
     options: str,
     postgres_records: Records,
     postgres_mode: Mode,
     request: pytest.FixtureRequest,
 ) -> None:
-    statements = dict(wire.read(path))[name]
+    if postgres_mode in (Mode.CHECK, Mode.CHANGED) and modes != wire.MODES:
+        return  # The test of all protocol modes checks the same record.
+    statements = SECTIONS[path][name]
     record_name = re.sub(r"\W+", "_", name.lower())
     version = NEWEST_VERSION if path in FILES_18 else REFERENCE_VERSION
     expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements, version)
@@ -104,17 +155,19 @@ def test_statements_match_postgres(
     url = request.getfixturevalue(node_fixture)
     if options:
         url = make_conninfo(url, options=options)
-    actual = run_in_empty_database(url, statements)
+    actual = run_in_empty_database(url, statements, modes)
     problems: list[str] = []
     for statement in statements:
-        modes = statement.modes
-        different = [m for m in modes if not expected[statement.line, m].same(actual[statement.line, m])]
+        sent = [mode for mode in modes if statement.fits(mode)]
+        if not sent:
+            continue
+        different = [m for m in sent if not expected[statement.line, m].same(actual[statement.line, m])]
         where = f"{path.name}:{statement.line} {statement.sql}"
-        if statement.known and not different:
+        if statement.known and not different and sent == statement.modes:
             problems.append(f"{where}\n  is marked as different, but now matches PostgreSQL")
-        if statement.known == "refused" and not _refused([actual[statement.line, m] for m in modes]):
+        if statement.known == "refused" and not _refused([actual[statement.line, m] for m in sent]):
             problems.append(f"{where}\n  is not refused with 0A000 and a position")
-        if "simple" in modes and "extended" in modes:
+        if "simple" in sent and "extended" in sent:
             lifted, plain = (statement.line, "simple"), (statement.line, "extended")
             if _alike(expected[lifted], expected[plain]) and not _alike(actual[lifted], actual[plain]):
                 problems.append(
@@ -127,3 +180,5 @@ def test_statements_match_postgres(
                 for m in different
             ]
     assert not problems, "\n".join(problems)
+    golden_path = GOLDEN_DIR / "differences" / f"{version}-{path.stem}-{record_name}.txt"
+    _check_known_differences(golden_path, statements, modes, actual)

@@ -1,8 +1,10 @@
 """Tests of the helpers that record, load and check PostgreSQL's reference results, and that locate its binaries."""
 
+import subprocess
+
 import pytest
 
-from tests.support.postgres import server
+from tests.support.postgres import records, server
 from tests.support.postgres.records import Mode, Records
 
 QUESTIONS = ["SELECT\n'é'", ("COPY", b"\xff")]
@@ -32,6 +34,7 @@ def test_recorded_answers_are_read_back_unchanged(tmp_path):
         (Mode.READ, {"questions": QUESTIONS[:1]}, "stale"),
         (Mode.READ, {"setup": "other"}, "stale"),
         (Mode.CHECK, {"live": ANSWERS[::-1]}, "differs"),
+        (Mode.CHANGED, {"live": ANSWERS[::-1]}, "differs"),
     ],
 )
 def test_unusable_postgresql_recording_fails_and_names_the_command_to_record_it_again(
@@ -40,6 +43,28 @@ def test_unusable_postgresql_recording_fails_and_names_the_command_to_record_it_
     answers(tmp_path, Mode.RECORD)
     with pytest.raises(pytest.fail.Exception, match=f"(?s){problem}.*the command"):
         answers(tmp_path, mode, **change)
+
+
+def test_only_records_that_changed_since_the_last_release_are_checked(tmp_path, monkeypatch):
+    def commit():
+        git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+        for command in ("init", "add .", "commit --no-gpg-sign --message records"):
+            subprocess.run([*git, *command.split()], check=True)
+
+    directory = tmp_path / "recorded"
+    answers(directory, Mode.RECORD, name="kept")
+    answers(directory, Mode.RECORD, name="edited", live=[1, 2])
+    commit()
+    answers(directory, Mode.RECORD, name="edited")
+    answers(directory, Mode.RECORD, name="added")
+    commit()
+    answers(directory, Mode.RECORD, name="untracked")
+    monkeypatch.setattr(records, "LAST_RELEASE", "HEAD~")
+
+    assert answers(directory, Mode.CHANGED, name="kept", live=ANSWERS[::-1]) == ANSWERS
+    for name in ("edited", "added", "untracked"):
+        with pytest.raises(pytest.fail.Exception, match="differs"):
+            answers(directory, Mode.CHANGED, name=name, live=ANSWERS[::-1])
 
 
 @pytest.mark.parametrize("version", [15, 16])

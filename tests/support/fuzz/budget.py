@@ -1,7 +1,7 @@
 """Sets the number of examples that each fuzz test runs.
 
 The regular suite runs only a few. `make fuzz EXAMPLES=N` sets TXNDB_FUZZ_EXAMPLES, and runs the tests marked `fuzz`.
-It never runs fewer examples than the regular suite, so the gate need not run these tests twice.
+It never runs fewer examples than the regular suite, so `make release-check` need not run these tests twice.
 """
 
 from __future__ import annotations

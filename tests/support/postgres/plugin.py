@@ -34,7 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=Mode,
         choices=list(Mode),
         default=Mode.READ,
-        help="read PostgreSQL's recorded answers, check them against a server, or record them again",
+        help="read PostgreSQL's recorded answers, check all or the changed ones against a server, or record them",
     )
 
 

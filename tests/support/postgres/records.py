@@ -8,15 +8,18 @@ Python literals.
 from __future__ import annotations
 
 import ast
+import subprocess
 import zlib
 from collections.abc import Callable, Sequence
 from enum import StrEnum
+from functools import cache
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
 import pytest
 
 from tests.support.postgres.server import REFERENCE_VERSION
+from tests.support.releases import LAST_RELEASE
 
 RECORDS = Path(__file__).parents[2] / "recorded"
 Answer = TypeVar("Answer")
@@ -29,8 +32,28 @@ class Mode(StrEnum):
     """Take PostgreSQL's results from the recorded files, and start no server. This is the default."""
     CHECK = "check"
     """Also run each query on a live PostgreSQL server, and fail if a result differs from the recorded one."""
+    CHANGED = "changed"
+    """Do the same, but only for the files that have changed since the last release, which checked them all."""
     RECORD = "record"
     """Run each query on a live PostgreSQL server, and overwrite the recorded files with the results."""
+
+
+@cache
+def unchanged_files(directory: Path, commit: str) -> frozenset[Path]:
+    """Return the files below `directory` that are as in the commit. There are none if Git cannot tell."""
+
+    def listed_by_git(*arguments: str) -> frozenset[Path]:
+        output = subprocess.check_output(
+            ["git", *arguments], cwd=directory, stderr=subprocess.DEVNULL, text=True
+        )
+        return frozenset(directory / name for name in output.split("\0") if name)
+
+    try:
+        return listed_by_git("ls-files", "-z") - listed_by_git(
+            "diff", "-z", "--name-only", "--relative", commit, "--"
+        )
+    except (OSError, subprocess.CalledProcessError):
+        return frozenset()
 
 
 class Records:
@@ -76,7 +99,7 @@ class Records:
         recorded = [ast.literal_eval(line) for line in lines[2::2]]
         if len(recorded) != len(questions):
             self._fail(name, "is truncated")
-        if self._mode is Mode.CHECK:
+        if self._needs_check(path):
             differences = [
                 f"\n{question!r}\n  record {old!r}\n  server {new!r}"
                 for question, old, new in zip(
@@ -87,6 +110,11 @@ class Records:
             if differences:
                 self._fail(name, "differs from the server:" + "".join(differences))
         return recorded
+
+    def _needs_check(self, path: Path) -> bool:
+        if self._mode is Mode.CHANGED:
+            return path not in unchanged_files(self._directory, LAST_RELEASE)
+        return self._mode is Mode.CHECK
 
     def _fail(self, name: str, problem: str) -> NoReturn:
         pytest.fail(

@@ -34,10 +34,12 @@ _DEFAULTS: Fields = {
 }
 
 
-def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tuple[int, str], wire.Outcome]:
+def run_in_empty_database(
+    url: str, statements: list[wire.Statement], modes: tuple[str, ...] = wire.MODES
+) -> dict[tuple[int, str], wire.Outcome]:
     """Run the statements in a new database on txndb or PostgreSQL, so that earlier tests cannot affect them."""
     with empty_database(url, "sectiondb") as database, closing(wire.Client(database)) as client:
-        return wire.run_section(client, statements)
+        return wire.run_section(client, statements, modes)
 
 
 def recorded_section(

@@ -7,9 +7,11 @@ on one connection in an empty database named `sectiondb`. These annotations are 
     … ||| 5 ||| NULL                 text parameters (extended protocol only)
     … <<< 1\ta\n                     the data of a COPY FROM STDIN
     ! refused …                      txndb is known to refuse it, with 0A000 and a position
-    ! differs …                      its answers are known to differ; the comment above says why
+    ! differs …                      its answers are known to differ; the comment above says why, and `make golden`
+                                     records txndb's
 
-A section runs three times: with the simple protocol, and with the extended protocol for text and for binary results.
+A section can run in three modes: the simple protocol, and the extended protocol with text or with binary results.
+Each mode must start from the same state, so a section drops what `Client.reset` does not, such as extensions.
 """
 
 from __future__ import annotations
@@ -236,13 +238,15 @@ def _cell(result: pq.abc.PGresult, row: int, column: int) -> str | None:
     return value.hex()
 
 
-def run_section(client: Client, statements: list[Statement]) -> dict[tuple[int, str], Outcome]:
-    """Run the statements once in each wire protocol mode, on a new connection to an empty database.
+def run_section(
+    client: Client, statements: list[Statement], modes: tuple[str, ...]
+) -> dict[tuple[int, str], Outcome]:
+    """Run the statements once in each of the protocol modes, on a new connection to an empty database.
 
     Return the outcomes, keyed by line number and mode.
     """
     outcomes: dict[tuple[int, str], Outcome] = {}
-    for mode in MODES:
+    for mode in modes:
         if outcomes:
             client.reset()
         for statement in statements:

@@ -1,0 +1,143 @@
+"""The tiers stay within their budgets and leave out no test, and `make test` touches every part of txndb.
+
+The tests with the fixture `cases` check what this run has collected, which is the whole suite under `make test`.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections import defaultdict
+
+import pytest
+
+from tests.support import tiers
+from tests.support.durations import FIXTURES, Key
+from tests.support.skips import ROOT
+
+REQUIRED = (
+    "tests/sim/test_seeds.py::test_database_has_no_violations_under_all_faults[",
+    "tests/security/test_between_nodes.py::test_tls_cluster_survives_the_crash_of_its_leader",
+)
+"""A simulated seed under faults, and three real nodes that lose their leader."""
+COMPARED = "tests/sql/test_against_postgres.py"
+UNRECORDED_MAX = 100
+UNMEASURED_DIRECTORY = "tests/sim/"
+BUDGET_TOLERANCE = 1.02
+"""New tests shift the shares of their modules' fixtures a little, until `make durations` runs again."""
+
+
+def run_pytest(*arguments, **options):
+    command = [sys.executable, "-m", "pytest", "-q", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, **options).stdout
+
+
+def test_quick_set_covers_every_package_the_compared_statements_a_seed_and_a_lost_leader():
+    listed = run_pytest("--collect-only", "-m", "not (slow or live_postgres or old_releases)", cwd=ROOT)
+    tests = [line for line in listed.splitlines() if "::" in line]
+    assert [name for name in REQUIRED if not any(test.startswith(name) for test in tests)] == []
+
+    scripts = "".join(f"\n{path.read_text('utf-8')}" for path in ROOT.glob("tests/sql/postgres*/*.txt"))
+    assert sum(test.startswith(COMPARED) for test in tests) == scripts.count("\n== ")
+
+    sources = "".join(
+        (ROOT / path).read_text("utf-8") for path in {test.partition("::")[0] for test in tests}
+    )
+    imported = set(re.findall(r"(?:txndb\.|from txndb import )(\w+)", sources))
+    assert {path.parent.name for path in ROOT.glob("txndb/*/__init__.py")} - imported == set()
+
+
+@pytest.fixture(scope="module")
+def cases(pytestconfig):
+    items, _ = pytestconfig.stash[tiers.COLLECTED]
+    return [tiers.case_of(item) for item in items]
+
+
+def run_by_make(arguments, cases):
+    """Return the cases that a call of make selects by their markers, other than only to check their records."""
+    command = ["make", "--dry-run", "--old-file=.venv/.installed", *shlex.split(arguments)]
+    printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+    selected = set()
+    for line in printed.replace("\\\n", "").splitlines():
+        words = shlex.split(line.partition(" -m pytest ")[2])
+        if "-m" not in words:
+            continue
+        expression = compile(words[words.index("-m") + 1], "markers", "eval")
+        files = {word for word in words if word.endswith(".py")}
+        for case in cases:
+            markers = defaultdict(bool, dict.fromkeys(case.markers - {"recorded"}, True))
+            if eval(expression, {}, markers) and (not files or case.key.module in files):
+                selected.add(case)
+    return selected
+
+
+@pytest.mark.representative
+def test_gate_runs_every_function_and_the_release_check_runs_the_other_cases(cases):
+    stages = re.findall(r"^stage make (test.*)", (ROOT / ".ci/run").read_text("utf-8"), re.MULTILINE)
+    gate = {case for stage in stages for case in run_by_make(stage, cases)}
+    functions = {(case.key.module, case.key.function) for case in gate}
+    assert [case.key for case in cases if (case.key.module, case.key.function) not in functions] == []
+
+    release = run_by_make("release-check", cases)
+    assert [case.key for case in set(cases) - gate - release] == []
+    assert [case.key for case in gate & release if "fuzz" not in case.markers] == []
+
+
+@pytest.mark.representative
+def test_few_tests_lack_a_recorded_cost(cases):
+    count = sum(
+        "unrecorded" in case.markers for case in cases if not case.key.module.startswith(UNMEASURED_DIRECTORY)
+    )
+    assert count <= UNRECORDED_MAX, "run `make durations`"
+
+
+@pytest.mark.representative
+def test_recorded_costs_fit_the_budgets(cases, pytestconfig):
+    _, costs = pytestconfig.stash[tiers.COLLECTED]
+    suite = tiers.Suite(cases, costs)
+    for left_out, budget_ms in (("slow", tiers.QUICK_BUDGET_MS), ("breadth", tiers.GATE_BUDGET_MS)):
+        total_ms = suite.total_ms(case for case in cases if left_out not in case.markers)
+        assert total_ms <= budget_ms * BUDGET_TOLERANCE, "run `make durations`"
+
+
+def sample_suite():
+    server = Key("a", FIXTURES, "server")
+    rows = [
+        (Key("a", "plain", "cheap"), 10, (), ()),
+        (Key("a", "plain", "medium"), 20, (), ()),
+        (Key("a", "plain", "costly"), 900, (), ()),
+        (Key("a", "served", "first"), 1, (), (server,)),
+        (Key("a", "served", "second"), 2, (), (server,)),
+        (Key("a", "shown", "representative"), 300, ("representative",), ()),
+        (Key("b", "only", "sample"), 200, (), ()),
+        (Key("c", "upgrade", "middle"), 1, ("old_releases",), ()),
+        (Key("c", "upgrade", "last"), 1000, ("old_releases", "gate"), ()),
+    ]
+    cases = [tiers.Case(key, frozenset(markers), frozenset(fixtures)) for key, _, markers, fixtures in rows]
+    return tiers.Suite(cases, {server: 100} | {key: cost_ms for key, cost_ms, _, _ in rows})
+
+
+@pytest.mark.parametrize(("budget_ms", "added"), [(529, ""), (630, "medium"), (633, "medium first second")])
+def test_quick_tier_adds_the_cheapest_tests_and_pays_for_a_fixture_once(budget_ms, added):
+    suite = sample_suite()
+    tier = suite.quick_tier()
+    quick = suite.select(tier, suite.highest_cutoff_ms(tier, budget_ms))
+    assert {case.key.parameters for case in quick} == {"cheap", "sample", "representative", *added.split()}
+
+
+def test_gate_requires_the_marked_or_else_the_cheapest_case_of_each_function():
+    required = sample_suite().gate_tier(quick=set()).required
+    assert {case.key.parameters for case in required} == {
+        "cheap",
+        "first",
+        "representative",
+        "sample",
+        "last",
+    }
+
+
+def test_budget_below_the_cost_of_the_required_tests_is_an_error():
+    suite = sample_suite()
+    with pytest.raises(pytest.UsageError, match="cost 510 ms"):
+        suite.highest_cutoff_ms(suite.quick_tier(), 509)

@@ -1,0 +1,23 @@
+"""The earlier releases of txndb, which tests take from the Git history."""
+
+from tests.support.skips import FIRST_RELEASE
+
+RELEASES = {
+    1: FIRST_RELEASE,
+    3: "981752a",
+    4: "23efe29",
+    5: "603c21b",
+    6: "c01c7b5",
+    7: "8ba707d",
+    8: "acdc7a5b",
+    9: "4d5801f6",
+    10: "a76a5f56",
+    11: "a7836d99",
+    12: "2ad77b84",
+    13: "02d59365",
+    14: "ae53ddc7",
+    15: "94ab4caa",
+    16: "a940255f",
+}
+"""The Git commit that stands for each earlier release, by that release's cluster version."""
+LAST_RELEASE = RELEASES[max(RELEASES)]

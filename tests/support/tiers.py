@@ -1,0 +1,169 @@
+"""Divides the tests among `make test`, the gate and `make release-check` by their recorded costs.
+
+A tier has the tests that it requires, and all others that cost no more than its cutoff. `make durations` sets each
+cutoff as high as the tier's budget allows. The cutoffs are stored, so a test's tier depends neither on the machine nor
+on which other modules are collected.
+
+Tests outside the quick tier get the marker `slow`, and those outside the gate get `breadth` too. A test without a
+record gets `unrecorded`, and counts as free, so that a new test runs at once.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support import durations
+from tests.support.durations import FIXTURES, Costs, Key
+
+CUTOFFS_FILE = Path("tests/cutoffs.json")
+QUICK_BUDGET_MS = 225_000
+GATE_BUDGET_MS = 1_750_000
+"""This includes the quick tests."""
+MODULE_SAMPLE_MS_MAX = 500
+"""A module's cheapest test is quick unless it costs more than this."""
+NEVER_QUICK = {"slow", "fuzz", "alone", "live_postgres", "old_releases"}
+ALWAYS_IN_GATE = {"gate", "alone"}
+COLLECTED = pytest.StashKey[tuple[list[pytest.Item], Costs]]()
+"""All collected tests, including those that `-m` deselects, and the costs that decided their tiers."""
+
+
+@dataclass(frozen=True, eq=False)
+class Case:
+    """A test function with one set of parameters."""
+
+    key: Key
+    markers: frozenset[str]
+    fixtures: frozenset[Key]
+
+
+@dataclass(frozen=True)
+class Tier:
+    """The tests that a tier has at any cost, and those that it has if they are cheap enough."""
+
+    required: set[Case]
+    optional: list[Case]
+
+
+class Suite:
+    """The collected tests with their costs."""
+
+    def __init__(self, cases: list[Case], costs: Costs) -> None:
+        self._cases = cases
+        self._costs = Counter(costs)
+        users = Counter(fixture for case in cases for fixture in case.fixtures)
+        self._price_ms = {
+            case: self._costs[case.key] + sum(self._costs[key] // users[key] for key in case.fixtures)
+            for case in cases
+        }
+        """The cost of each test, with its share of the module's fixtures."""
+
+    def total_ms(self, cases: Iterable[Case]) -> int:
+        return sum(self._costs[key] for key in _keys_of(cases))
+
+    def _cheapest(self, cases: list[Case], group_of: Callable[[Key], Hashable]) -> set[Case]:
+        cheapest: dict[Hashable, Case] = {}
+        for case in sorted(cases, key=lambda case: (self._price_ms[case], case.key)):
+            cheapest.setdefault(group_of(case.key), case)
+        return set(cheapest.values())
+
+    def quick_tier(self) -> Tier:
+        eligible = [case for case in self._cases if not case.markers & NEVER_QUICK]
+        cheapest = self._cheapest(eligible, lambda key: key.module)
+        samples = {case for case in cheapest if self.total_ms([case]) <= MODULE_SAMPLE_MS_MAX}
+        representatives = {case for case in self._cases if "representative" in case.markers}
+        return Tier(samples | representatives, eligible)
+
+    def gate_tier(self, quick: set[Case]) -> Tier:
+        required = quick | {case for case in self._cases if case.markers & ALWAYS_IN_GATE}
+        covered = {_function_of(case.key) for case in required}
+        uncovered = [case for case in self._cases if _function_of(case.key) not in covered]
+        return Tier(required | self._cheapest(uncovered, _function_of), self._cases)
+
+    def select(self, tier: Tier, cutoff_ms: int) -> set[Case]:
+        return tier.required | {case for case in tier.optional if self._price_ms[case] <= cutoff_ms}
+
+    def highest_cutoff_ms(self, tier: Tier, budget_ms: int) -> int:
+        """Return the highest cutoff with which the tier stays within the budget."""
+        required_ms = self.total_ms(self.select(tier, 0))
+        if required_ms > budget_ms:
+            raise pytest.UsageError(
+                f"the tests that a tier requires cost {required_ms:,} ms, but its budget is {budget_ms:,} ms"
+            )
+        cutoffs = sorted({0, *self._price_ms.values()})
+        affordable = bisect_right(
+            cutoffs, budget_ms, key=lambda cutoff: self.total_ms(self.select(tier, cutoff))
+        )
+        return cutoffs[affordable - 1]
+
+
+def _function_of(key: Key) -> tuple[str, str]:
+    return key.module, key.function
+
+
+def _keys_of(cases: Iterable[Case]) -> set[Key]:
+    return {key for case in cases for key in (case.key, *case.fixtures)}
+
+
+def case_of(item: pytest.Item) -> Case:
+    key = durations.key_of(item)
+    markers = frozenset(marker.name for marker in item.iter_markers())
+    return Case(key, markers, frozenset(Key(key.module, FIXTURES, name) for name in item.fixturenames))
+
+
+def fit_budgets(root: Path, cases: list[Case]) -> None:
+    """Store the cutoffs that fill the budgets, and delete the records of tests that no longer exist."""
+    used = _keys_of(cases)
+    costs = {key: cost_ms for key, cost_ms in durations.load(root).items() if key in used}
+    suite = Suite(cases, costs)
+    quick = suite.quick_tier()
+    quick_ms = suite.highest_cutoff_ms(quick, QUICK_BUDGET_MS)
+    gate = suite.gate_tier(suite.select(quick, quick_ms))
+    gate_ms = suite.highest_cutoff_ms(gate, GATE_BUDGET_MS)
+    durations.save(root, costs)
+    (root / CUTOFFS_FILE).write_text(json.dumps({"quick_ms": quick_ms, "gate_ms": gate_ms}) + "\n", "ascii")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--fit-budgets", action="store_true", help=f"rewrite {CUTOFFS_FILE} from the recorded costs"
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(
+    session: pytest.Session, config: pytest.Config, items: list[pytest.Item]
+) -> None:
+    """Add the markers of the tiers, before `-m` selects by them."""
+    cases = [case_of(item) for item in items]
+    if config.getoption("fit_budgets"):
+        if session.testsfailed or config.args_source is pytest.Config.ArgsSource.ARGS:
+            raise pytest.UsageError("--fit-budgets must collect the whole suite without errors")
+        fit_budgets(config.rootpath, cases)
+    costs = durations.load(config.rootpath)
+    cutoffs = json.loads((config.rootpath / CUTOFFS_FILE).read_text("ascii"))
+    suite = Suite(cases, costs)
+    quick = suite.select(suite.quick_tier(), cutoffs["quick_ms"])
+    gate = suite.select(suite.gate_tier(quick), cutoffs["gate_ms"])
+    for item, case in zip(items, cases, strict=True):
+        if case.key not in costs:
+            item.add_marker("unrecorded")
+        if case not in quick:
+            item.add_marker("slow")
+        if case not in gate:
+            item.add_marker("breadth")
+    config.stash[COLLECTED] = (items.copy(), costs)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("alone") and int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")) > 1:
+        pytest.skip(
+            "this test loads the machine, so it cannot run beside other workers: use `make test-alone`"
+        )
