@@ -313,7 +313,6 @@ def test_hash_sharded_table_is_restored_with_one_range_per_bucket(one, other, tm
     assert len(rows(other, "SHOW RANGES FROM TABLE t")) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("partitioning", "change", "mistake"),
     [

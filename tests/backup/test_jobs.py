@@ -98,7 +98,6 @@ def stored_rows(world):
     return world.run(count())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("canaries", [(), ("J6",)], ids=["sound", "J6"])
 def test_backup_paused_beyond_the_gc_ttl_resumes_on_another_node(canaries):
     world = cluster_with_rows(*canaries)
@@ -191,7 +190,6 @@ def test_another_node_resumes_an_index_build_when_the_node_running_the_build_die
     assert len(world.at(1, "SELECT k FROM t WHERE v = 7")) == ROWS // 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("canaries", [(), ("J4",)], ids=["sound", "J4"])
 def test_restore_that_lost_its_job_claim_does_not_overwrite_rows(canaries, monkeypatch):
     world, reads = with_chain(cluster_with_rows(*canaries)), recorded_reads(monkeypatch)
@@ -221,7 +219,6 @@ def test_backup_that_lost_its_job_claim_does_not_overwrite_files(canaries, monke
     assert code(world, verify) == "58030" if canaries else world.at(1, verify) == taken
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("canaries", [(), ("J1",)], ids=["sound", "J1"])
 def test_restore_canceled_while_its_node_is_paused_stays_canceled(canaries):
     world = with_chain(cluster_with_rows(*canaries))
@@ -341,7 +338,6 @@ def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
     assert outcome(world, job_id) == ("failed", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_full_at_start", [True, False])
 def test_a_full_disk_does_not_prevent_a_backup(is_full_at_start):
     world, sql = cluster_with_rows(), "BACKUP TABLE t INTO 'b'"

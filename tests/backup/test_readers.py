@@ -24,8 +24,6 @@ from txndb.sql.backup.memory import READ_BYTES
 from txndb.sql.jobs import claims
 from txndb.txn.reads.snapshots import SnapshotReads
 
-pytestmark = pytest.mark.slow
-
 MB = 1024 * 1024
 ROWS = "SELECT * FROM t ORDER BY k"
 

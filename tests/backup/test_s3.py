@@ -45,14 +45,12 @@ def bucket(endpoint, monkeypatch):
     return "s3://backups"
 
 
-@pytest.mark.slow
 def test_a_missing_s3_object_is_reported_like_a_missing_file(bucket):
     with pytest.raises(SqlError) as caught:
         asyncio.run(open_location(bucket).read("gone"))
     assert caught.value.message == f"could not read {bucket}/gone: No such file or directory"
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_cluster_backup_in_s3_is_restored_into_a_new_cluster(bucket, tmp_path):
     with LocalCluster(tmp_path / "old", 1) as old, LocalCluster(tmp_path / "new", 1) as new:
@@ -141,7 +139,6 @@ def test_s3_upload_carries_a_checksum_and_deletion_uses_a_single_object_request(
     assert proxy.requests == [("PUT", b64encode(sha256(b"data").digest()).decode()), ("DELETE", None)]
 
 
-@pytest.mark.slow
 def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):
     async def run():
         location = open_location(f"{bucket}/prefix", NodeLimits(s3_request_us=150_000))

@@ -32,7 +32,6 @@ def after_jobs(world, count):
     return world.at(1, JOBS)[:count]
 
 
-@pytest.mark.slow
 def test_a_schedule_runs_once_a_period_and_deletes_only_its_own_expired_chains(world):
     ((manual, *_),) = world.at(1, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
     files(world)["notes.txt"] = b"mine"
@@ -58,7 +57,6 @@ def test_a_schedule_runs_once_a_period_and_deletes_only_its_own_expired_chains(w
     assert world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' WITH {KEY}", "TABLE t") == [(1, 10)]
 
 
-@pytest.mark.slow
 def test_retention_deletes_nothing_while_the_newest_chain_is_damaged(world):
     world.at(
         1,
@@ -171,7 +169,6 @@ def test_schedules_can_be_created_paused_resumed_and_dropped_and_bad_options_fai
     assert rows(one, "SHOW SCHEDULES") == []
 
 
-@pytest.mark.slow
 def test_retention_keeps_backups_that_a_paused_job_needs(world):
     world.at(
         1,
@@ -208,7 +205,6 @@ def test_retention_keeps_another_clusters_encrypted_backup_in_the_same_location(
     assert rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files, {KEY}")[0][0] == lost
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "mistake"),
     [
@@ -233,7 +229,6 @@ def test_scheduled_backups_fail_after_their_table_or_database_is_dropped_or_rena
     assert world.at(1, "TABLE t") == [(1, 10)]
 
 
-@pytest.mark.slow
 def test_schedule_that_ran_under_a_future_date_runs_again_once_the_clock_is_corrected(world):
     world = LeaseWorld(started=1, machines=1)
     world.at(

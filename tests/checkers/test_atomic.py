@@ -27,7 +27,6 @@ from txndb.checkers.register import check_history, pure, step
 _seeds = st.integers(min_value=0, max_value=1 << 32)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model", sorted(atomic.ALL))
 @settings(max_examples=40)
 @given(
@@ -118,7 +117,6 @@ def _draw_multi(rng: Random) -> tuple[str, Any, Any]:
 _MULTI = multiregister.register_group(("x", "y"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("draw", "initial", "do", "leaves"),
     [

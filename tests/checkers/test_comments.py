@@ -80,7 +80,6 @@ def test_history_without_reads_has_an_unknown_verdict() -> None:
     assert check(write(0, 1)).valid is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "message"),
     [

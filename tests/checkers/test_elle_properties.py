@@ -30,7 +30,6 @@ def verdicts_at_level(level: str, append: bool, runs: int = 12, **options: Any) 
     return [judge(record(Random(seed), level, append=append, **options), append) for seed in range(runs)]
 
 
-@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=60)
@@ -40,7 +39,6 @@ def test_histories_of_serial_execution_are_judged_strictly_serializable(append: 
     assert verdict.weakest_level == "strict_serializable" and verdict.note == ""
 
 
-@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
@@ -50,7 +48,6 @@ def test_histories_with_stale_reads_are_judged_serializable(append: bool, seed: 
     assert all(anomaly.kind.endswith(("-process", "-realtime")) for anomaly in verdict.anomalies)
 
 
-@pytest.mark.slow
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
@@ -78,7 +75,6 @@ def test_histories_without_dirty_writes_satisfy_read_uncommitted(append: bool, s
     assert judge(record(Random(seed), "uncommitted", append=append), append).levels["read_uncommitted"]
 
 
-@pytest.mark.slow
 @LISTS_AND_REGISTERS
 def test_histories_generated_at_a_weak_isolation_level_often_violate_the_next_stronger_level(
     append: bool,
@@ -325,7 +321,6 @@ def test_elle_isolation_verdicts_agree_with_a_brute_force_check_of_small_histori
         assert max(missed.values()) <= max(3, len(chosen) // 150)
 
 
-@pytest.mark.slow
 @LISTS_AND_REGISTERS
 def test_ten_thousand_transactions_are_checked_within_seconds(append: bool) -> None:
     """The limit is about twenty times the usual cost."""

@@ -137,7 +137,6 @@ def test_multi_statement_query_keeps_arrow_results_separate_even_after_an_error(
     assert results == [[1, 2], [], [19, 20]]
 
 
-@pytest.mark.slow
 def test_all_rows_of_a_columnar_query_reach_execute_copy_and_pg_stat_statements(conn: Connection) -> None:
     query = "SELECT s, t FROM handed ORDER BY k"
     on_rows, _ = run_on_both_engines(conn, query)

@@ -22,7 +22,6 @@ from txndb.client.target import parse_target
 from txndb.testing.cluster import free_port
 
 
-@pytest.mark.slow
 def test_client_and_server_detect_a_network_outage_but_keep_slow_connections_open() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
     require(Capability.USER_NAMESPACES)

@@ -20,8 +20,6 @@ from txndb.client.target import parse_target
 from txndb.dask import read_table, read_tables
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = pytest.mark.slow
-
 GUIDE = Path(__file__).parents[2] / "docs/guides/outside-engines.md"
 ACCOUNTS = (
     "CREATE TABLE accounts (id int PRIMARY KEY, branch text, balance bigint)",

@@ -23,7 +23,6 @@ def embedded():
         yield conn
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
 def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harms_the_parent(tmp_path):
     require(Capability.ROCKSDICT)
@@ -32,7 +31,6 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
     assert (result.stdout, result.stderr) == ("4\n", "")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
     require(Capability.DUCKDB)

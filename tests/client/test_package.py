@@ -7,8 +7,6 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
-import pytest
-
 import txndb
 import txndb.client as driver
 
@@ -27,7 +25,6 @@ def test_version_matches_the_package_metadata() -> None:
     assert txndb.__version__ == metadata.version("txndb")
 
 
-@pytest.mark.slow
 def test_importing_the_server_does_not_import_the_driver() -> None:
     program = "import sys, txndb, txndb.server.main; sys.exit('txndb.client' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == 0

@@ -51,7 +51,6 @@ def test_url_is_parsed_into_hosts_path_and_database(
     assert (target.hosts, target.path, target.database) == (hosts, path, database)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [15, 18])
 def test_rows_and_table_definitions_persist_after_the_sqlalchemy_engine_is_disposed(
     tmp_path: Path, version: int

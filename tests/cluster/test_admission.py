@@ -107,7 +107,6 @@ def tenants():
         variant.put()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sql", [READ, SCAN])
 def test_q5_cpu_time_is_shared_by_weight_not_by_connection_count(tenants, sql):
     tenants.admin("ALTER ROLE bob SET txndb.cpu_weight = 300")
@@ -130,7 +129,6 @@ def test_lightly_loaded_tenant_is_not_delayed_by_a_tenant_that_overloads_the_nod
     assert tenants.seconds_for(bob, SCAN) < 0.02
 
 
-@pytest.mark.slow
 def test_statements_wait_at_their_gateway_while_the_leaseholder_is_congested(tenants):
     tenants.admin("ALTER ROLE bob SET txndb.cpu_weight = 1000")
     clients = tenants.flood("bob", 5, SCAN) + tenants.flood("ann", 60, SCAN, node=2)
@@ -153,7 +151,6 @@ def test_cpu_limit_applies_on_an_idle_node_and_to_open_sessions(tenants):
     assert tenants.rates(0.3)["ann"] > 0.8 * unlimited
 
 
-@pytest.mark.slow
 def test_lock_holders_have_priority_but_do_not_starve_new_statements(tenants):
     holder, other = tenants.sessions("ann", 2)
     tenants.ask(holder, "BEGIN", ADD.format(2))
@@ -345,7 +342,6 @@ def test_extended_protocol_commit_does_not_wait_for_admission(tenants):
     assert tenants.world.finish(tenants.start(write_and_sync())) < 1
 
 
-@pytest.mark.slow
 def test_refused_transactions_do_not_use_up_their_tenants_cpu_limit(tenants):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10", "ALTER ROLE ann SET txndb.max_queue_length = 1")
 

@@ -15,7 +15,6 @@ def world():
     dispose_worlds()
 
 
-@pytest.mark.slow
 def test_release_wakes_only_the_first_waiter_of_each_node(world, monkeypatch):
     holder = world.connect(1)
     world.execute(holder, "BEGIN", LOCK)
@@ -35,7 +34,6 @@ def test_release_wakes_only_the_first_waiter_of_each_node(world, monkeypatch):
     assert len(tries) <= 4 * len(waiting)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("impatient", [0, 1, 2])
 def test_waiter_that_times_out_does_not_hold_up_the_others(world, impatient):
     holder = world.connect(1)

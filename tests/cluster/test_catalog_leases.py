@@ -479,7 +479,6 @@ def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(
     assert _lease_number(leases) == number + 1, "only the older transaction's acquisition may commit"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("gateway", [1, 2])
 def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
     world: LeaseWorld, gateway: int
@@ -530,7 +529,6 @@ def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWo
     world.finish(alter)
 
 
-@pytest.mark.slow
 def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")

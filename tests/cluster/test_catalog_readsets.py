@@ -50,7 +50,6 @@ def _run_without_waiting(world: LeaseWorld, number: int, *statements: str) -> No
     assert world.loop.now_us - since_us < NO_WAIT_S * 1e6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("gateway", [1, 3])
 @pytest.mark.parametrize("done", ["SELECT 1", "SELECT k FROM t", "INSERT INTO t VALUES (2, 20)"])
 def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(
@@ -285,7 +284,6 @@ def test_d9_insert_on_an_unreachable_node_does_not_skip_a_new_index(world: Lease
     assert world.at(1, "SELECT k FROM t WHERE v = 20") == [(2,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "asked",
     [
@@ -304,7 +302,6 @@ def test_d10_catalog_query_neither_blocks_ddl_nor_is_aborted_by_it(world: LeaseW
     assert world.at(3, "SELECT w FROM t WHERE k = 2") == [(200,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "definition",
     [
@@ -476,7 +473,6 @@ CLEANUP_DDL = (
 )
 
 
-@pytest.mark.slow
 def test_d10_ddl_transactions_that_only_share_dependencies_all_commit(world):
     world.at(1, *SHARED_DEPENDENCIES)
     sessions = [world.connect(number) for number in (1, 2, 3)]

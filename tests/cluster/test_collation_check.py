@@ -44,7 +44,6 @@ def fingerprints(world: LeaseWorld) -> list[str]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [OLD_VERSION, Since.COLLATION_FINGERPRINTS])
 def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
     world = world_with_index(version)
@@ -71,7 +70,6 @@ def test_index_without_a_recorded_collation_version_is_scanned_for_outdated_keys
     assert_insert_is_refused(world, "1300", "55000")
 
 
-@pytest.mark.slow
 def test_valid_old_indexes_get_collation_fingerprints_after_the_upgrade():
     world = world_with_index(OLD_VERSION)
     world.at(

@@ -94,7 +94,6 @@ def test_duplicate_key_fails_the_whole_commit(world: Cluster, written: tuple[byt
     world.assert_nothing_pending()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "written"),
     [((), (Z,)), ((Y,), (Y, Z)), ((A,), (A, Z)), ((A, B), (A, Z))],
@@ -167,7 +166,6 @@ def test_M8_a_cancel_between_prepare_requests_is_reported_only_when_the_abort_is
     assert world.read() == [None] * 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("written", [(A,), (A, Y)], ids=["1PC", "parallel"])
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "quiesced leader"])
 def test_M7_commit_that_no_leader_accepted_fails_unambiguously(

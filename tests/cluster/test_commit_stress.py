@@ -192,7 +192,6 @@ class Storm(LeaseWorld):
             assert sum(key.startswith(counter_key + b"i") for key in stored) <= 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 3])
 def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     storm = Storm(seed)
@@ -202,7 +201,6 @@ def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     dispose_worlds()
 
 
-@pytest.mark.slow
 def test_stress_test_detects_a_gateway_that_assumes_a_declined_commit_request_has_aborted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -56,7 +56,6 @@ def count_aborts(world: LeaseWorld, statements: Callable[[int], list[str]], node
     return sum(map(world.finish, [world.start(client(*each)) for each in enumerate(sessions)]))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [BINARY_VERSION, Since.WOUND_AFTER_GRACE - 1])
 def test_inserting_a_child_row_then_updating_its_parent_row_aborts_only_at_old_cluster_versions(
     version: int,

@@ -87,7 +87,6 @@ def test_old_cluster_version_cannot_disable_foreign_keys_or_export_snapshots() -
     assert sqlstate_of(world, connection, EXPORT) == "0A000"
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_drop_database_with_force_ends_the_sessions_of_the_database_on_another_node(tmp_path: Path) -> None:
     with (

@@ -64,7 +64,6 @@ def _as_of_now(world: LeaseWorld) -> str:
     return f"BEGIN AS OF SYSTEM TIME '{now}'"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("free_bytes", [LOG_ROOM_BYTES_MIN - 1, LOG_ROOM_BYTES_MIN // 4])
 def test_full_disks_accept_only_the_statements_that_help_to_empty_them(free_bytes: int) -> None:
     world = _world()
@@ -108,7 +107,6 @@ def test_ordinary_role_cannot_use_up_the_reserve(monkeypatch) -> None:
     world.execute(session, "DROP TABLE junk")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("repeated", ["ALTER ROLE filler PASSWORD '{}'", "DROP INDEX i{}"])
 def test_share_of_the_reserve_counts_the_size_of_rewritten_definitions(repeated: str, monkeypatch) -> None:
     monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 250_000)
@@ -126,7 +124,6 @@ def test_share_of_the_reserve_counts_the_size_of_rewritten_definitions(repeated:
     world.at(1, "ALTER ROLE filler NOLOGIN")
 
 
-@pytest.mark.slow
 def test_advisory_locks_count_toward_the_share_of_the_reserve(monkeypatch) -> None:
     monkeypatch.setattr(disk_reserve, "SHARE_BYTES", 2 * disk_reserve.WRITE_BYTES)
     world = _world()

@@ -16,8 +16,6 @@ ROW_BYTES = 100_000
 SPARE_BYTES = 1_000_000
 RANDOM_TEXT = "(SELECT string_agg(md5(k || ' ' || n), '') FROM generate_series(1, 62) n)"
 
-pytestmark = pytest.mark.slow
-
 
 def world_with_rows(count=0, value=RANDOM_TEXT, **options):
     world = LeaseWorld(**options)

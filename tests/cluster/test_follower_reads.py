@@ -86,7 +86,6 @@ def test_bounded_staleness_read_sees_a_table_created_after_the_closed_timestamp(
     ) == [(1,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("time", ["with_max_staleness('100ms')", "'-100ms'"])
 def test_as_of_system_time_reads_relative_to_now_are_refused_while_the_clock_is_untrusted(time):
     world = PlaceWorld(3)

@@ -96,7 +96,6 @@ def test_storage_engine_backlog_stalls_writes_but_not_reads(behind: str, monkeyp
     assert world.finish(insert).tag == "INSERT 0 1"
 
 
-@pytest.mark.slow
 def test_reads_continue_during_a_write_stall_longer_than_the_catalog_lease(monkeypatch) -> None:
     world = cluster_with_table()
     first = leader(world)

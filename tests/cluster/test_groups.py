@@ -73,7 +73,6 @@ def test_a_group_has_one_zone():
     assert world.sql(sizes) == [(512,)]
 
 
-@pytest.mark.slow
 def test_buckets_spread_over_new_nodes():
     world = shop(3, spare=3)
     for number in (4, 5, 6):
@@ -119,7 +118,6 @@ def test_a_change_stream_follows_a_row_to_another_bucket():
     ]
 
 
-@pytest.mark.slow
 def test_a_columnar_copy_has_every_bucket():
     world = shop(rebalance=False)
     reader = forced(world, 2)

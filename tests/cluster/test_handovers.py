@@ -111,7 +111,6 @@ def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(c
     assert world.at(2, "UPDATE t SET v = v + 2", "SELECT sum(v) FROM t") == [(2 * ROWS,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
 @pytest.mark.parametrize("escalates", [False, True], ids=["row locks", "escalated"])
 def test_L4_large_commit_survives_lease_transfers_at_every_stage(level, escalates, monkeypatch):

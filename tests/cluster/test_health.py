@@ -17,7 +17,6 @@ def logged(world, text):
     return [line for line in world.network.trace.story if " n1 " in line.replace(":", " ") and text in line]
 
 
-@pytest.mark.slow
 def test_health_and_metrics_report_loss_and_recovery_of_quorum(world):
     node = world.node(1)
 
@@ -48,7 +47,6 @@ def test_node_with_a_full_disk_is_unhealthy(world):
     assert world.node(1).health.why_not_serving() == "the disk is full"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rebooted", [False, True])
 def test_first_node_to_restart_keeps_waiting_for_its_peers(world, rebooted):
     for host in world.hosts:
@@ -65,7 +63,6 @@ def test_first_node_to_restart_keeps_waiting_for_its_peers(world, rebooted):
     assert world.at(1, "TABLE t") == [(1, 10)]
 
 
-@pytest.mark.slow
 def test_node_that_lost_its_disk_is_not_ready_until_its_replicas_are_rebuilt(world):
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
     host = world.hosts[2]

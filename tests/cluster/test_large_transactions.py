@@ -92,7 +92,6 @@ def test_W2_lock_escalation_skips_keys_locked_by_other_transactions_and_tables_w
     assert world.node(2).memory.bytes == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
 def test_W2_rollback_to_a_savepoint_keeps_an_escalated_lock_that_covers_an_earlier_row_lock(level, earlier):
@@ -184,7 +183,6 @@ def test_W4_split_that_times_out_does_not_fail_the_commit(monkeypatch):
     assert world.at(3, "SELECT count(*) FROM big") == [(ROWS,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("short_node", [1, 3])
 def test_W4_large_commit_is_refused_if_a_replica_lacks_the_disk_space_to_apply_it(monkeypatch, short_node):
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
@@ -199,7 +197,6 @@ def test_W4_large_commit_is_refused_if_a_replica_lacks_the_disk_space_to_apply_i
     assert world.at(2, LOAD, "SELECT count(*) FROM big") == [(ROWS + 1,)]
 
 
-@pytest.mark.slow
 def test_M6_long_running_transaction_can_commit_writes_to_a_range_in_which_it_held_no_lock(monkeypatch):
     monkeypatch.setattr(write_set, "SMALL_KEYS_MAX", 10)
     monkeypatch.setattr(committer, "RENEWED_AFTER_US", OUTCOME_TTL_US // 10)
@@ -256,7 +253,6 @@ def test_on_update_cascade_fails_if_a_trigger_changes_a_later_child_of_the_same_
         world.at(1, "UPDATE parent SET k = k - 1")
 
 
-@pytest.mark.slow
 def test_large_on_update_cascade_updates_a_child_row_that_a_trigger_changed_in_an_earlier_batch():
     world = world_with_meddling_trigger(children=9000)
     world.at(1, "UPDATE parent SET k = k + 100")

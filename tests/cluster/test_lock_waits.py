@@ -37,7 +37,6 @@ def test_lock_timeout_applies_from_every_gateway(world: LeaseWorld) -> None:
     assert world.at(2, "SELECT v FROM t") == [(11,)]
 
 
-@pytest.mark.slow
 def test_lock_wait_behind_an_idle_transaction_times_out_by_default(world: LeaseWorld) -> None:
     holder, waiter = world.connect(1), world.connect(3)
     waiter._timeout_us = 2 * LOCK_WAIT_US

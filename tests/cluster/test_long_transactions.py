@@ -42,7 +42,6 @@ def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_c
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
-@pytest.mark.slow
 def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) -> None:
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
@@ -79,7 +78,6 @@ def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> 
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
-@pytest.mark.slow
 def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -113,7 +111,6 @@ def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     assert world.execute(reader, "SELECT count(*) FROM t WHERE v = 1") == [(ROWS,)]
 
 
-@pytest.mark.slow
 def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world: LeaseWorld) -> None:
     """Each statement runs only once, although the range has long since expired outcomes from the time of its start."""
     ttl_s = world.node(1).options.outcome_ttl_us // 1_000_000
@@ -152,7 +149,6 @@ def test_M6_long_transactions_commit_to_ranges_in_which_they_held_no_lock(world:
     assert world.at(2, "SELECT nextval('calls')") == [(len(scripts) + 1,)]
 
 
-@pytest.mark.slow
 def test_statement_that_exceeds_the_longest_duration_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(committer, "OUTCOME_TTLS_MAX", 1)
     world = LeaseWorld(started=1)

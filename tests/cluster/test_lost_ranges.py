@@ -79,7 +79,6 @@ def recovered(world, tables=("part",)):
     return world
 
 
-@pytest.mark.slow
 def test_table_with_a_lost_range_rejects_reads_and_writes_until_it_is_dropped_and_restored():
     world = with_lonely_range()
     ((before,),) = world.sql("SELECT now()::text")
@@ -112,7 +111,6 @@ def test_table_with_a_lost_range_rejects_reads_and_writes_until_it_is_dropped_an
     world.assert_consistent()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("relation", "count"), [("TABLE part", 80), ("INDEX by_v", 100)])
 def test_accept_data_loss_rebuilds_the_indexes_from_the_remaining_rows(relation, count):
     world = recovered(with_lonely_range(relation))
@@ -126,7 +124,6 @@ def test_accept_data_loss_rebuilds_the_indexes_from_the_remaining_rows(relation,
         assert world.refusal(f"ALTER TABLE child VALIDATE CONSTRAINT {key}")[0] == "23503"
 
 
-@pytest.mark.slow
 def test_a_lost_bucket_affects_every_table_of_its_group():
     world = PlaceWorld(spare=1, rebalance=False)
     world.sql(
@@ -146,7 +143,6 @@ def test_a_lost_bucket_affects_every_table_of_its_group():
     assert world.sql("ALTER TABLE part ACCEPT DATA LOSS", "TABLE part") == [(2,)]
 
 
-@pytest.mark.slow
 def test_lost_range_is_never_read_as_empty_even_if_a_node_restarts_during_recovery(monkeypatch):
     world = with_lonely_range()
     monkeypatch.setattr(lost_ranges, "_mark_tables", lambda *_: asyncio.Event().wait())
@@ -166,7 +162,6 @@ def test_lost_range_is_never_read_as_empty_even_if_a_node_restarts_during_recove
     assert world.sql("TRUNCATE part CASCADE", "TABLE part") == []
 
 
-@pytest.mark.slow
 def test_ddl_that_was_committing_in_a_lost_range_does_not_block_startup_after_recovery():
     world = with_lonely_range()
     world.sql("BEGIN", "UPDATE part SET v = 0 WHERE k = 60", "CREATE TABLE made (k int)")
@@ -182,7 +177,6 @@ def test_ddl_that_was_committing_in_a_lost_range_does_not_block_startup_after_re
     world.assert_consistent()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_anchor_lost", [True, False])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_table_reports_possible_data_loss_if_a_commit_to_it_depended_on_a_lost_range(
@@ -213,7 +207,6 @@ def test_table_reports_possible_data_loss_if_a_commit_to_it_depended_on_a_lost_r
     world.sql("ALTER TABLE ledger ACCEPT DATA LOSS", "INSERT INTO ledger VALUES (1)")
 
 
-@pytest.mark.slow
 def test_recovery_from_a_lost_range_cancels_an_unfinished_restore_job():
     world = with_lonely_range()
     world.sql("CREATE DATABASE other")
@@ -237,7 +230,6 @@ def test_recovery_refuses_to_recreate_a_lost_range_that_held_system_data():
         assert recovery.recover() == []
 
 
-@pytest.mark.slow
 def test_forced_recovery_invalidates_replication_slots():
     world = with_lonely_range()
     world.sql(consumer.CREATE_SLOT)

@@ -43,7 +43,6 @@ async def _flat(batches):
     return [one async for batch in batches for one in zip(*batch, strict=True)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [5, BINARY_VERSION])
 def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(version, monkeypatch):
     world, rng = _world(version), random.Random(1)

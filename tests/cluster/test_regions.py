@@ -8,8 +8,6 @@ from tests.support.cluster.lease_world import LeaseWorld
 from txndb.resources.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
-pytestmark = pytest.mark.slow
-
 ONE_WAY_US = ((0, 30_000, 40_000), (30_000, 0, 65_000), (40_000, 65_000, 0))
 """The one-way latency between each pair of the three regions, in microseconds.
 

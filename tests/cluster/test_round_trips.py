@@ -106,7 +106,6 @@ def test_pipeline_of_statements_on_primary_keys_needs_one_round_trip(begin, coun
     assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(30,)]
 
 
-@pytest.mark.slow
 @both_levels
 def test_cascades_that_run_row_by_row_need_no_round_trip_for_each_parent(begin, count_rounds):
     world, session, _ = shop()
@@ -160,7 +159,6 @@ def test_K12_blocked_insert_releases_its_prefetched_locks_on_foreign_key_parent_
     assert sqlstate_of(world, first, "SELECT FROM parents WHERE k = 15 FOR UPDATE NOWAIT") == "55P03"
 
 
-@pytest.mark.slow
 @both_levels
 def test_B7_blocked_pipeline_keeps_no_new_locks_on_rows_after_the_blocked_row(begin):
     world, first, second = shop()
@@ -179,7 +177,6 @@ def test_B7_blocked_pipeline_keeps_no_new_locks_on_rows_after_the_blocked_row(be
     assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(5,)]
 
 
-@pytest.mark.slow
 @both_levels
 @pytest.mark.parametrize(
     "sql",

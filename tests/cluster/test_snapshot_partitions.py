@@ -11,8 +11,6 @@ from txndb.errors import TxndbError
 from txndb.sim.machine import process
 from txndb.sql.backup.protected_timestamps import read_protected_timestamps
 
-pytestmark = pytest.mark.slow
-
 ROWS = [(k, 0) for k in range(40)]
 
 

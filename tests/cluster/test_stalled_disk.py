@@ -128,7 +128,6 @@ def test_stall_of_a_shared_disk_changes_no_leader_and_aborts_nobody():
     assert world.at(1, "SELECT v FROM t ORDER BY k") == [(1,), (10,)]
 
 
-@pytest.mark.slow
 def test_probation_lasts_a_minute_and_doubles():
     world = cluster()
     for probation_s in (PROBATION_S, 2 * PROBATION_S):
@@ -207,7 +206,6 @@ def test_statement_timeout_ends_a_wait_while_all_disks_are_stalled(statement):
         world.run(session.execute(statement), bound_s=1.5)
 
 
-@pytest.mark.slow
 def test_sealed_commit_ends_as_unknown_if_the_disks_never_return():
     world = cluster()
     session = SimConnection(world.hosts[1], 600_000_000)

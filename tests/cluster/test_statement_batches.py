@@ -102,7 +102,6 @@ def test_x10_statements_that_write_the_same_published_row_run_in_separate_batche
     assert clients.together(delete.format(3), INSERT.format(3, "c", 7, 1), batches=2) == [1, 4]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setup", "write", "ddl"),
     [
@@ -205,7 +204,6 @@ def test_b4_batched_statements_keep_their_own_roles_and_row_security_policies(cl
     assert clients.together(ADD.format(1), ADD.format(2), ADD.format(2)) == [1, "UPDATE 0", 1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("definition", "statement"),
     [

@@ -142,7 +142,6 @@ def replies(script, layout, gateway, setting):
     return [world.run(reply(*step)) for step in script]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_random_statements_give_the_replies_and_locks_of_the_general_executor(layout, gateway, monkeypatch):

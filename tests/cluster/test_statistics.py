@@ -58,7 +58,6 @@ def test_table_statistics_reach_every_node_and_are_dropped_with_their_table(worl
     assert [world.node(number).sql.services.statistics.cache.summaries for number in (1, 2, 3)] == [{}] * 3
 
 
-@pytest.mark.slow
 def test_a_table_is_analyzed_exactly_once_when_changes_summed_over_nodes_reach_the_threshold(world):
     world.at(1, FILL.format(1, 1200))
     world.wait(3)
@@ -85,7 +84,6 @@ def test_a_table_is_analyzed_exactly_once_when_changes_summed_over_nodes_reach_t
     assert 9 in planner_stats(world, 1).columns[1].common_values
 
 
-@pytest.mark.slow
 def test_new_tables_and_expression_indexes_are_analyzed_promptly(world):
     world.at(1, "CREATE TABLE c AS SELECT generate_series(1, 100) AS n")
     world.at(1, "CREATE TABLE p (n int) PARTITION BY LIST (n)", "CREATE TABLE p1 PARTITION OF p DEFAULT")
@@ -172,7 +170,6 @@ def test_failed_auto_analyze_backs_off_to_stay_within_its_time_budget(world, mon
     assert len(attempts) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("is_busy", "gap_s_min", "gap_s_max"), [(False, 0, 5), (True, 20, 30)])
 def test_busy_node_pauses_between_automatic_analyses(world, monkeypatch, is_busy, gap_s_min, gap_s_max):
     world.at(1, "CREATE TABLE u (LIKE t)", FILL.format(1, 200), "INSERT INTO u TABLE t", "ANALYZE")

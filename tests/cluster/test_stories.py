@@ -159,14 +159,12 @@ def _state(host: SimHost) -> str:
     return "serves" if host.ready else "starts" if host.alive else "ended itself"
 
 
-@pytest.mark.slow
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("stories"), ids=lambda path: path.stem)
 def test_cluster_fault_script_matches_its_golden_output(path: Path) -> None:
     run_golden(path, Story().handle)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "rule"),
     [pytest.param(path, rule, id=rule) for path in golden_paths("stories") for rule in canaries_of(path)],

@@ -127,7 +127,6 @@ def test_cluster_version_upgrade_fails_if_a_node_joined_meanwhile(monkeypatch: p
         world.run(first.version._raise(1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay_us", [0, 2_000, 4_000, 7_000, 12_000])
 def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeypatch, delay_us):
     world, begun, migrate = releases(4, 4, 4), [], compat.migrate
@@ -159,7 +158,6 @@ def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeyp
         world.at(2, "INSERT INTO t (v) VALUES ('two')")
 
 
-@pytest.mark.slow
 def test_storage_migration_starts_after_the_cluster_version_rises_and_resumes_after_a_restart() -> None:
     world = releases(Since.LIVE_ROWS - 1, BINARY_VERSION, BINARY_VERSION)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")

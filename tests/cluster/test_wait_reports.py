@@ -160,7 +160,6 @@ def test_contention_table_is_limited_in_size_and_age_and_is_per_node_at_an_old_c
     assert world.at(1, summary) == [(0, None)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("timeout_ms", [1500, 2000])
 @pytest.mark.parametrize("locking", [WRITE, "SELECT pg_advisory_xact_lock(1)"])
 def test_short_lock_timeout_names_the_idle_transaction_in_its_error(locking, timeout_ms):

@@ -235,7 +235,6 @@ def test_replication_page_and_metrics_show_slots_and_subscriptions():
     assert metrics['txndb_subscription_enabled{"database": "defaultdb", "subscription": "<b>"}'] == 0
 
 
-@pytest.mark.slow
 def test_copies_page_draws_the_stages_of_a_running_query(monkeypatch):
     require(Capability.DUCKDB)
     world, run = ConsoleWorld(3, 3), TaskRunner._run

@@ -5,13 +5,9 @@ from __future__ import annotations
 import json
 import re
 
-import pytest
-
 from txndb.console.timeline import Statement, Timeline, timeline_page
 from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, run_options
-
-pytestmark = pytest.mark.slow
 
 
 def test_timeline_shows_why_statements_were_slow_and_recording_does_not_alter_the_simulation():

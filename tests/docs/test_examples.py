@@ -19,8 +19,6 @@ import pytest
 
 from txndb.tools.localcluster import free_port
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 IS_REPLICATED = "SELECT 'yes' FROM txndb_internal.ranges HAVING min(cardinality(replicas)) = 3"

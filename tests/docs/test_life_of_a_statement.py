@@ -92,7 +92,6 @@ def trace_calls(statements):
     return calls
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("title", SECTIONS)
 def test_statement_calls_the_functions_in_the_order_that_the_docs_describe(title):
     section = SECTIONS[title]

@@ -25,7 +25,6 @@ def run_sql(url, sql):
         return cursor.fetchall() if cursor.description else None
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_scaling_examples_run_and_route_a_tenant_to_its_leaseholder(tmp_path, monkeypatch, capsys, request):
     names = {"__name__": __name__}

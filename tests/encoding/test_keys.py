@@ -60,7 +60,6 @@ def _schema_and_rows(draw: st.DrawFn) -> tuple[tuple[str, ...], tuple[bool, ...]
     return kinds, descending, draw(st.lists(row, min_size=2, max_size=5))
 
 
-@pytest.mark.slow
 @given(_schema_and_rows())
 @example((("float",), (False,), [(0.0,), (-0.0,)]))
 @example((("decimal",), (True,), [(Decimal("1.0"),), (Decimal("1.00"),)]))
@@ -77,7 +76,6 @@ def test_encoded_keys_sort_like_their_tuples(
             assert x == y or not y.startswith(x)
 
 
-@pytest.mark.slow
 @given(_schema_and_rows())
 def test_keys_round_trip_and_compiled_and_interpreted_codecs_agree(
     case: tuple[tuple[str, ...], tuple[bool, ...], list[tuple[Any, ...]]],
@@ -94,7 +92,6 @@ def test_keys_round_trip_and_compiled_and_interpreted_codecs_agree(
         assert keys.decode_key(data, descending, 2) == back or any(value != value for value in back)
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.none() | VALUES["int"], st.none() | VALUES["str"]), min_size=2, max_size=6))
 def test_key_of_leading_columns_is_a_prefix_of_exactly_the_matching_keys(rows: list[tuple[Any, ...]]) -> None:
     short, full = keys.key_encoder(("int",)), keys.key_encoder(("int", "str"))

@@ -44,7 +44,6 @@ def test_decimal_scale_and_nan_round_trip() -> None:
     assert str(one) == "1.500" and nan.is_nan()
 
 
-@pytest.mark.slow
 @given(_typed_row(), st.integers(0, 6))
 def test_columns_added_after_a_row_was_written_decode_as_their_defaults(
     case: tuple[list[str], tuple[Any, ...]], length: int

@@ -42,12 +42,10 @@ def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
     assert kinds >= {judge.SERIAL, judge.SAME, judge.MIGRATED}
 
 
-@pytest.mark.slow
 def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_concurrent_sessions_get_the_same_replies_without_shortcuts(seed: int) -> None:
     histories = [run_script(replace(generate(seed), has_shortcuts=setting)) for setting in (True, False)]

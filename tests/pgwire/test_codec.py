@@ -70,7 +70,6 @@ def test_parsing_does_not_depend_on_chunk_boundaries(sizes: list[int]) -> None:
     assert parser.buffered_bytes == 0
 
 
-@pytest.mark.slow
 @given(TEXT, TEXT, FORMATS, VALUES, FORMATS)
 def test_random_bind_messages_round_trip(
     portal: str, name: str, formats: tuple[int, ...], values: list[bytes | None], results: tuple[int, ...]
@@ -111,7 +110,6 @@ def test_backend_parser_returns_one_result_for_each_message_with_random_contents
     assert len(backend.BackendParser().feed(stream)) == len(messages)
 
 
-@pytest.mark.slow
 @given(st.lists(st.none() | st.binary(max_size=9), max_size=12), st.integers(1, 99))
 def test_merging_copy_data_messages_preserves_bytes_and_order(bodies: list[bytes | None], size: int) -> None:
     stream = b"".join(b"c\0\0\0\4" if b is None else b"d" + struct.pack("!I", len(b) + 4) + b for b in bodies)

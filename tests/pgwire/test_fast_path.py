@@ -150,7 +150,6 @@ def request_for(rng, at):
     )
 
 
-@pytest.mark.slow
 def test_fast_path_matches_the_regular_path_on_random_statements_and_pipelines(pair):
     _, nodes, (fast, regular) = pair
     rng = random.Random(1)
@@ -163,7 +162,6 @@ def test_fast_path_matches_the_regular_path_on_random_statements_and_pipelines(p
     assert batched_count(nodes[1]) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_saturated", [False, True])
 def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, monkeypatch, is_saturated):
     _, _, (fast, regular) = pair
@@ -334,7 +332,6 @@ def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair)
     assert b"C57P05" in client.reader.read()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
 def test_fast_path_matches_the_regular_path_when_a_primary_key_lookup_streams_a_large_result(pair, first):
     _, _, (fast, regular) = pair
@@ -361,7 +358,6 @@ def test_idle_session_frees_the_memory_of_its_last_result(pair):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize("ending", ["statement_timeout = 30", "lock_timeout = 30", "cancel"])
 def test_fast_path_matches_the_regular_path_when_a_lock_wait_is_interrupted(pair, ending, in_block):

@@ -128,7 +128,6 @@ def test_psycopg_can_use_pipelines_copy_and_error_diagnostics(url: str) -> None:
         assert caught.value.diag.table_name == "clients"
 
 
-@pytest.mark.slow
 def test_pgbench_keeps_balances_consistent_in_all_protocol_modes(node_url: str) -> None:
     run("pgbench", "-i", "-s", "1", "-q", node_url)
     assert psql(node_url, "SELECT count(*), sum(abalance) FROM pgbench_accounts", "-A", "-t") == "100000|0\n"

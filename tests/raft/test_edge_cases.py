@@ -89,7 +89,6 @@ def test_decoding_arbitrary_bytes_gives_a_message_or_a_protocol_error(data: byte
     assert isinstance(message, Message)
 
 
-@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.lists(messages, max_size=25), st.booleans())
 def test_arbitrary_messages_do_not_break_invariants(incoming: list[Message], leads: bool) -> None:

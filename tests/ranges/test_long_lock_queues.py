@@ -77,7 +77,6 @@ def outcomes_of_random_requests(seed):
     )
 
 
-@pytest.mark.slow
 def test_skipping_the_search_for_victims_changes_no_grant_or_wound(monkeypatch):
     outcomes = [outcomes_of_random_requests(seed) for seed in range(100)]
     monkeypatch.setattr(LockTable, "_may_have_victim", lambda *args: True)

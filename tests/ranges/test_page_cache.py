@@ -34,7 +34,6 @@ def _concatenating_reducer() -> tuple[mvcc.Take, Callable[[], bytes]]:
     return take, lambda: b"".join(pages)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -12,8 +12,6 @@ from tests.support.replication.consumer import CREATE_SLOT, changes
 from txndb.sql.replication import epochs, sorting
 from txndb.storage import changes as stored_changes
 
-pytestmark = pytest.mark.slow
-
 CONSTRAINTS = {
     "two unique columns": "CREATE UNIQUE INDEX ON {0} (a); CREATE UNIQUE INDEX ON {0} (b)",
     "expression and predicate": "CREATE UNIQUE INDEX ON {0} ((a / 2)); CREATE UNIQUE INDEX ON {0} (b) WHERE a > 2",

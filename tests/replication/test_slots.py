@@ -26,7 +26,6 @@ def world(monkeypatch):
     return made
 
 
-@pytest.mark.slow
 def test_unread_slot_changes_survive_garbage_collection_and_restarts(world):
     world.at(1, "DELETE FROM t", "DROP TABLE t")
     world.wait(15)
@@ -93,7 +92,6 @@ def test_replication_slots_are_rejected_before_the_cluster_upgrade():
     assert error_of(LeaseWorld(binary_version=Since.LOGICAL_REPLICATION - 1), CREATE_SLOT).code == "0A000"
 
 
-@pytest.mark.slow
 def test_range_with_the_history_of_a_slot_is_not_merged_with_a_garbage_collected_range():
     world = PlaceWorld(range_merge_after=1_000_000)
     world.at(
@@ -110,7 +108,6 @@ def test_range_with_the_history_of_a_slot_is_not_merged_with_a_garbage_collected
     assert world.at(1, PEEK) == [(3,)]
 
 
-@pytest.mark.slow
 def test_peeking_at_a_slot_with_a_limit_reads_only_the_start_of_a_long_backlog(world, monkeypatch):
     session = world.connect(1)
     for batch in range(1, 41):

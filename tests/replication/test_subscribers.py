@@ -58,7 +58,6 @@ def test_subscriber_copies_and_follows_tables_with_generated_columns(peer_url, p
             sql(theirs, "DROP SUBSCRIPTION s")
 
 
-@pytest.mark.slow
 def test_txndb_subscribes_with_the_newer_options(node_url, tmp_path):
     """The subscriber is a second node, because a node may connect only to the publishers that it was given."""
     options = ["--publishers", node_url.partition("@")[2].partition("/")[0], *behaving_as(NEWEST_VERSION)]

@@ -70,7 +70,6 @@ def test_consumer_on_a_paused_node_loses_its_slot_to_a_new_consumer_and_cannot_c
     assert "t: INSERT: k:1" in changes(world)
 
 
-@pytest.mark.slow
 def test_isolated_node_ends_its_replication_stream_with_an_error(world):
     consumer = Consumer(world, 3, wal_sender_timeout="0").start()
     world.isolate(3)
@@ -131,7 +130,6 @@ def test_slot_snapshot_has_exactly_the_rows_that_the_stream_lacks(world):
     assert world.at(3, "TABLE pg_replication_slots") == []
 
 
-@pytest.mark.slow
 def test_slot_lag_and_its_cause_are_visible_from_another_node(world):
     report = "SELECT lag_seconds > 2, held_back_by FROM txndb_internal.replication_slots"
     assert world.at(3, report) == [(False, "no consumer is connected")]

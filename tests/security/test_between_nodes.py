@@ -36,7 +36,6 @@ async def member(number, certificates):
         await transport.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make_certificate", "reason"),
     [
@@ -102,7 +101,6 @@ def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
             node.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "joiner", "message", "hint"),
     [

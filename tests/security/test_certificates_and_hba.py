@@ -79,7 +79,6 @@ def test_invalid_certificate_directory_gives_a_specific_error(certs, spoil, word
         Certificates(certs)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
 def test_custom_certificate_chain_and_separate_client_ca_are_supported(certs):
     def make(name, more=""):

@@ -174,7 +174,6 @@ def test_psql_logs_in_with_channel_binding(secured):
         assert subprocess.run(["psql", "-Xw", url, "-c", "SELECT 1"], timeout=30).returncode == code
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(
     not (JDBC.exists() and shutil.which("javac")), reason="needs a JDK and libpostgresql-jdbc-java"
 )

@@ -12,7 +12,7 @@ import pytest
 from tests.support.skips import Capability, require
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 ENDLESS = "SELECT sum((a.k * b.k + c.k) % 7) FROM t a, t b, t c"
 
 

@@ -19,7 +19,7 @@ from tests.support.skips import Capability, require
 from txndb.sim.cli import command as sim
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 POINTED_TIME = "return document.querySelector('.chart time').innerText"
 HTML_INJECTION = "<img src=x onerror=alert(1)>"
 FILES = Path(__file__).parents[2] / "cluster"

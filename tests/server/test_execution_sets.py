@@ -10,8 +10,6 @@ import socket
 from contextlib import closing
 from urllib.parse import urlsplit
 
-import pytest
-
 import txndb
 from txndb.pgwire import backend, frontend
 from txndb.server.embedded import open_embedded
@@ -91,7 +89,6 @@ def outcomes(replies):
     ]
 
 
-@pytest.mark.slow
 def test_pipeline_gives_the_same_responses_whether_executed_in_bulk_or_one_statement_at_a_time(monkeypatch):
     as_sets = embedded_transcript()
     monkeypatch.setattr(Router, "_fits_set", lambda self, source, block: False)

@@ -28,7 +28,6 @@ def insert_until_refused(url):
             count += 1
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_fast_writers_are_refused_while_the_node_still_has_space_to_run(tmp_path):
     require(Capability.MOUNTS)

@@ -26,7 +26,6 @@ def _sqlstate(conn: txndb.Connection, sql: str, *params: object) -> str | None:
     return raised.value.sqlstate
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [
@@ -69,7 +68,6 @@ def test_statement_timeout_interrupts_parsing_a_large_value_in_copy(conn: txndb.
         assert raised.value.sqlstate == "57014"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -97,7 +95,6 @@ def test_cursor_holds_more_rows_than_fit_in_memory(conn: txndb.Connection) -> No
     conn.execute("CLOSE held")
 
 
-@pytest.mark.slow
 def test_function_loops_over_and_returns_more_rows_than_fit_in_memory(conn: txndb.Connection) -> None:
     conn.execute(
         "CREATE FUNCTION f() RETURNS SETOF text LANGUAGE plpgsql AS $$ DECLARE r record;"

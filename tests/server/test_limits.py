@@ -151,7 +151,6 @@ def test_node_limit_on_lock_wait_time_applies_unless_the_session_sets_lock_timeo
         holder.rollback()
 
 
-@pytest.mark.slow
 def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Path) -> None:
     """With `--limit=connections=4`, a fifth connection is rejected, and is admitted once one of the four has closed.
 

@@ -35,7 +35,6 @@ RETRYABLE = {"40001", "40P01", "53000", "57P03"}
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.slow,
     pytest.mark.skipif(not (HAPROXY and PGBOUNCER), reason="haproxy or pgbouncer is not installed"),
 ]
 

@@ -40,7 +40,6 @@ def test_embedded_database_gives_advice_and_creates_no_directory(monkeypatch, ha
     assert not os.listdir()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_node_names_a_suitable_python_and_creates_no_directory(processes):
     listeners = [f"--{name}=127.0.0.1:0" for name in ("sql", "rpc", "http")]
@@ -72,7 +71,6 @@ def test_backup_is_verified_without_storage_on_disk(tmp_path):
     assert "all files are intact" in CliRunner().invoke(main, "backup verify .").output
 
 
-@pytest.mark.slow
 def test_real_cluster_runs_in_memory_and_refuses_the_faults_that_need_a_disk(tmp_path):
     with RealCluster(tmp_path, 1) as cluster:
         for fault in (cluster.restart, cluster.stall_disk):
@@ -81,7 +79,6 @@ def test_real_cluster_runs_in_memory_and_refuses_the_faults_that_need_a_disk(tmp
         assert cluster.connect().execute("SELECT 1").fetchall() == [(1,)]
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_demo_survives_the_loss_of_its_leader_and_says_what_it_left_out():
     result = CliRunner().invoke(main, "demo --seconds 2 --json")

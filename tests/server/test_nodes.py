@@ -42,7 +42,6 @@ def update_all_rows(gateway):
         return conn.execute("UPDATE t SET v = v + 1").rowcount
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_same_address(cluster):
     first, second, third = cluster.nodes
@@ -68,7 +67,6 @@ def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_s
         cluster.restart(first)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_cannot_rejoin(cluster):
     require(Capability.ROCKSDICT)

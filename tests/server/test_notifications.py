@@ -9,8 +9,6 @@ import pytest
 
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.process
 def test_notification_is_delivered_immediately_unless_the_listener_is_in_a_transaction(

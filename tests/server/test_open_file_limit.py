@@ -18,7 +18,7 @@ from txndb.server.main import ReadyInfo
 from txndb.server.peers.handshake import MAGIC
 from txndb.tools.localcluster import LocalNode
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 CONNECTIONS = 10
 FILES = descriptors.RESERVED + CANCELS_MAX + 2 * CONNECTIONS

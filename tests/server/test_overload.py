@@ -46,7 +46,6 @@ async def _add_under_overload(node: LocalNode) -> tuple[list[OperationalError], 
     return errors, row[0]
 
 
-@pytest.mark.slow
 def test_statements_rejected_by_a_full_admission_queue_have_no_effect_and_can_be_retried(
     tmp_path: Path,
 ) -> None:

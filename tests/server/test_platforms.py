@@ -33,7 +33,6 @@ def run(*arguments):
     return subprocess.run([sys.executable, RUNNER, *arguments], capture_output=True, text=True, timeout=100)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
     require(Capability.ROCKSDICT)
@@ -65,7 +64,6 @@ def test_a_node_on_macos_serves_clients_on_windows(tmp_path):
     assert f"F_FULLFSYNC {tmp_path}/n/log/" in synced and f"F_FULLFSYNC {tmp_path}/n/engine\n" in synced
 
 
-@pytest.mark.slow
 def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
     require(Capability.ROCKSDICT)
     path = str(tmp_path / "file.db")
@@ -75,7 +73,6 @@ def test_embedded_database_created_on_macos_can_be_reopened(tmp_path):
         assert connection.execute("TABLE t").fetchall() == [(7,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -114,7 +111,6 @@ def test_macos_falls_back_to_plain_fsync_only_if_fullfsync_is_unsupported(monkey
     assert synced == (["raised"] if is_raised else [99])
 
 
-@pytest.mark.slow
 def test_time_zones_work_without_the_system_tz_database():
     program = "import txndb; print(txndb.connect().execute(\"SET timezone = 'US/Pacific'\").rowcount)"
     result = subprocess.run(

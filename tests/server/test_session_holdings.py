@@ -303,7 +303,6 @@ def _send_quietly(client: Raw, data: bytes) -> None:
         return
 
 
-@pytest.mark.slow
 def test_session_with_an_unread_result_ends_when_another_role_needs_memory(server: Server) -> None:
     client = server.client()
     client.sock.sendall(frontend.query("SELECT repeat('x', 100000) || g FROM generate_series(1, 30) g"))

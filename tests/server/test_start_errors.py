@@ -35,7 +35,6 @@ def start(*options: str) -> tuple[int, str]:
     return done.exit_code, done.stderr
 
 
-@pytest.mark.slow
 def test_a_data_directory_in_use_is_refused(tmp_path: Path) -> None:
     """`txndb start` exits with a one-line error that gives the id of the process that is using the data directory.
 

@@ -37,10 +37,6 @@ GROUP = (
 STARTUP = frontend.startup({"user": "root", "options": "-c txndb.node=3"})
 
 
-def on_processes(test):
-    return pytest.mark.slow(pytest.mark.process(test))
-
-
 def value_of(connection, sql=NODE):
     with connection:
         return connection.execute(sql).fetchone()[0]
@@ -159,7 +155,7 @@ def test_an_sql_address_that_no_client_can_reach_is_refused(text):
         parse_advertise_sql(text)
 
 
-@on_processes
+@pytest.mark.process
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_the_supervisor_passes_a_connection_to_the_node_that_it_names(tmp_path, has_tls):
     keyring = Keyring(tmp_path / "certs") if has_tls else None
@@ -209,7 +205,7 @@ def cluster(tmp_path_factory):
         yield started
 
 
-@on_processes
+@pytest.mark.process
 def test_the_driver_connects_to_the_leaseholder_and_reads_the_view_once(cluster, monkeypatch):
     url = cluster.nodes[0].url_with(sslmode="verify-full")
     reads = []
@@ -237,7 +233,7 @@ def test_the_driver_connects_to_the_leaseholder_and_reads_the_view_once(cluster,
         txndb.connect(url, route=("nowhere", 7))
 
 
-@on_processes
+@pytest.mark.process
 @pytest.mark.parametrize("fault", ["closed port", "foreign cluster", "name not in the certificate"])
 def test_the_driver_falls_back_to_the_given_address(cluster, fault, monkeypatch):
     url = cluster.nodes[0].url_with(sslmode="verify-full")
@@ -256,7 +252,7 @@ def test_the_driver_falls_back_to_the_given_address(cluster, fault, monkeypatch)
         assert value_of(txndb.connect(cluster.nodes[1].url_with(host="127.1"))) == 2
 
 
-@on_processes
+@pytest.mark.process
 def test_the_driver_uses_the_given_address_if_the_view_cannot_be_read(cluster, monkeypatch):
     async def refuse(wire, tablespace):
         raise txndb.OperationalError("the node is overloaded")
@@ -295,7 +291,7 @@ def run_tpcc(url, after_load=lambda: None):
     return [client.node for client in clients]
 
 
-@on_processes
+@pytest.mark.process
 def test_tpcc_colocates_its_warehouses_and_moves_their_clients_to_the_leaseholder(cluster):
     url = cluster.nodes[0].url
     assert run_tpcc(url, lambda: lead_all_from_second_node(url)) == [(2, cluster.nodes[1].info.sql)] * 2
@@ -305,14 +301,14 @@ def test_tpcc_colocates_its_warehouses_and_moves_their_clients_to_the_leaseholde
     assert run(url, f"{outside} 'bench_warehouses'") == [("bench_item",)]
 
 
-@on_processes
+@pytest.mark.process
 def test_tpcc_runs_below_cluster_version_15_and_on_the_tables_of_older_releases(tmp_path):
     with LocalCluster(tmp_path, 1, ["--store", "memory", "--hold-version", "14"]) as held:
         url = held.nodes[0].url
         assert run_tpcc(url, lambda: run(url, "ALTER TABLE bench_payment_history DROP h_id")) == [None, None]
 
 
-@on_processes
+@pytest.mark.process
 def test_tpcc_runs_on_postgresql(postgres_url):
     run(postgres_url, "CREATE DATABASE tpcc")
     assert run_tpcc(psycopg.conninfo.make_conninfo(postgres_url, dbname="tpcc")) == [None, None]

@@ -115,7 +115,6 @@ def test_timing_and_expanded_display_can_be_set_or_toggled(server: Serving) -> N
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["stdin", "file"])
 def test_invalid_utf8_input_gives_a_one_line_error(server: Serving, tmp_path: Path, way: str) -> None:
     script = tmp_path / "script.sql"
@@ -190,7 +189,6 @@ def terminal(server: Serving, tmp_path: Path) -> Iterator[Terminal]:
     shell.close()
 
 
-@pytest.mark.slow
 def test_interactive_session_supports_prompts_ctrl_c_and_history(
     server: Serving, terminal: Terminal, tmp_path: Path
 ) -> None:

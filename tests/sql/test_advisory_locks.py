@@ -21,7 +21,6 @@ def world():
         yield made
 
 
-@pytest.mark.slow
 def test_advisory_lock_stays_held_if_taken_just_before_the_idle_lease_of_its_node_expires(world) -> None:
     with clients(world, 1, 2) as (a, b):
         for idle_s in (10, 11.5, 13.5, 14.5):

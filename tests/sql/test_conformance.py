@@ -21,7 +21,6 @@ NUMBERS_STORED_ROWS = "answers_definitions"
 """This script adds an identity column, which numbers the rows in the order in which they are stored."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda p: p.stem)
 def test_conformance_script_passes_on_txndb(path: Path) -> None:
     async def run() -> list[str]:
@@ -32,7 +31,6 @@ def test_conformance_script_passes_on_txndb(path: Path) -> None:
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", [path for path in SCRIPTS if path.stem != NUMBERS_STORED_ROWS], ids=lambda p: p.stem
 )

@@ -85,7 +85,6 @@ def _run_random_writes(path: str, seed: int) -> set[str | None]:
     return met
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("index", [True, False])
 def test_concurrent_writes_leave_no_orphaned_rows(tmp_path, index: bool) -> None:
     path = str(tmp_path)

@@ -93,7 +93,6 @@ async def _session_with_recursive_function() -> Session:
     return session
 
 
-@pytest.mark.slow
 def test_deep_recursion_works_and_infinite_recursion_hits_the_depth_limit() -> None:
     async def scenario() -> None:
         session = await _session_with_recursive_function()

@@ -92,7 +92,6 @@ WRITES = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
 def test_row_lock_strengths_conflict_as_in_postgres(pair, postgres_records, wait) -> None:
     held = [*(locking("plain", strength, wait) for strength in STRENGTHS), *WRITES]
@@ -100,7 +99,6 @@ def test_row_lock_strengths_conflict_as_in_postgres(pair, postgres_records, wait
     compare_with_postgres(pair, postgres_records, f"strengths {wait}", list(product(held, asked)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["NOWAIT", "SKIP LOCKED"])
 @pytest.mark.parametrize("second_is_older", [False, True])
 def test_plain_serializable_read_has_the_same_lock_conflicts_as_select_for_share(
@@ -115,7 +113,6 @@ def test_plain_serializable_read_has_the_same_lock_conflicts_as_select_for_share
         assert answer == (("55P03" if wait == "NOWAIT" else []) if conflict else [1]), (first, strength)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize(
     ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]
@@ -177,7 +174,6 @@ def test_serializable_reads_block_writes_that_would_change_their_result(pair, re
     assert run_overlapping(pair, read, write, SERIALIZABLE) == "55P03"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
 @pytest.mark.parametrize(
     ("name", "cte"),

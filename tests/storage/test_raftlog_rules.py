@@ -55,7 +55,6 @@ def count_failing_seeds(name: str = "canary", *, kill_first: bool = False) -> in
     return found
 
 
-@pytest.mark.slow
 def test_raft_log_survives_random_crashes_with_all_persistence_rules_enabled() -> None:
     assert count_failing_seeds() == 0
 
@@ -457,7 +456,6 @@ def test_p6_recovery_copies_the_possibly_unsynced_tail_into_a_new_segment() -> N
     assert open_log(disk).replica(1, 1).last_index() == 3
 
 
-@pytest.mark.slow
 def test_p6_canary_recovery_that_assumes_cached_records_are_durable_is_detected() -> None:
     """With rule P6 disabled, recovery assumes that every readable Raft log record is durable, even if the record is
     only in the operating system's page cache.

@@ -16,7 +16,6 @@ from txndb.storage.rocks import FLUSH_GAPS, RocksEngine
 from txndb.storage.rocks_cursor import GAP_ENTRIES_MIN
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten_keys(
     seed: int, tmp_path: Path

@@ -71,7 +71,6 @@ def pair():
         yield pair
 
 
-@pytest.mark.slow
 def test_unique_violation_stops_the_subscription_until_the_failing_transaction_is_skipped(pair):
     pair.subscribe()
     pair.sub(
@@ -95,7 +94,6 @@ def test_unique_violation_stops_the_subscription_until_the_failing_transaction_i
     assert pair.sub("SELECT subskiplsn::text FROM pg_subscription") == [("0/0",)]
 
 
-@pytest.mark.slow
 def test_deletions_between_insertions_share_the_scans_of_a_table_without_a_key(pair, monkeypatch):
     pair.both("CREATE TABLE queue (n int); ALTER TABLE queue REPLICA IDENTITY FULL")
     pair.subscribe()
@@ -115,7 +113,6 @@ def test_deletions_between_insertions_share_the_scans_of_a_table_without_a_key(p
     assert len(scans) < 10
 
 
-@pytest.mark.slow
 def test_subscription_retries_until_a_missing_column_is_added_to_the_subscriber(pair):
     pair.subscribe()
     pair.pub("ALTER TABLE t ADD w int; INSERT INTO t VALUES (1, 1, 1)")
@@ -136,7 +133,6 @@ def test_subscription_rejects_a_recreated_slot_until_slot_name_is_set_again(pair
     pair.until("state = 'streaming'")
 
 
-@pytest.mark.slow
 def test_interrupted_initial_table_copy_shows_no_rows_and_restarts(pair, monkeypatch):
     monkeypatch.setattr(table_copy, "TRANSACTION_ROWS", 10)
     monkeypatch.setattr(claims, "RUNS_MAX", 1)
@@ -161,7 +157,6 @@ def test_disabling_a_subscription_does_not_wait_for_its_blocked_transaction(pair
     assert pair.sub("TABLE t") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("disabled_rules", "rows"), [(set(), []), ({"X19"}, [(1, 1)])])
 def test_x19_job_that_has_not_heard_of_disable_cannot_commit_its_transaction(
     pair, monkeypatch, disabled_rules, rows
@@ -275,7 +270,6 @@ def test_rejected_subscription_statements_change_neither_the_subscription_nor_it
     assert pair.status("enabled, tables") == (True, 0)
 
 
-@pytest.mark.slow
 def test_readers_of_a_reference_table_see_its_copy_and_its_changes(pair):
     pair.both("ALTER TABLE t SET TABLESPACE txndb_reference")
     pair.pub("INSERT INTO t (v) SELECT generate_series(1, 50)")

@@ -25,7 +25,6 @@ def run_suite(directory, option):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "is_expected"),
     [
@@ -44,7 +43,6 @@ def test_skipped_test_fails_the_run_unless_the_machine_lacks_its_prerequisite(tm
     assert ("UNEXPECTED SKIP test_skipping.py" in run.stdout) is not is_expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("has_wheel", "summary"), [(False, "1 failed, 2 skipped in"), (True, "2 failed, 1 error in")]
 )

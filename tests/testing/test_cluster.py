@@ -17,7 +17,7 @@ from txndb.client import OperationalError, run_transaction
 from txndb.testing.cluster import RealCluster, faketime_library
 from txndb.tools.localcluster import replicated
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture(scope="module")

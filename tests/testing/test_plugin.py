@@ -58,7 +58,6 @@ def run(directory: Path, *options: str, tests: str = TESTS) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -> None:
     out = run(tmp_path, "--txndb-seed=77")
     assert "2 passed" in out and "1 failed" in out, out
@@ -68,7 +67,6 @@ def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -
     assert "partition [[1], [2, 3]]" in out and "n2 lost power" in out
 
 
-@pytest.mark.slow
 def test_pytest_marker_with_clocks_enabled_allows_clock_skew_on_a_real_cluster(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")

@@ -78,7 +78,6 @@ def test_driver_fails_over_when_its_node_crashes(world: SimulatedCluster) -> Non
     assert world.connect(1).execute("SELECT sum(balance) FROM account").fetchall() == [(200,)]
 
 
-@pytest.mark.slow
 def test_node_cut_off_from_the_majority_cannot_commit(world: SimulatedCluster) -> None:
     alone = world.connect(3)
     world.partition([3])
@@ -163,7 +162,6 @@ def run_scenario(seed: int) -> tuple[float, list[str]]:
         return world.now_s, world.story
 
 
-@pytest.mark.slow
 def test_same_seed_gives_the_same_simulated_events_and_duration() -> None:
     assert run_scenario(3) == run_scenario(3)
     assert run_scenario(3) != run_scenario(4)

@@ -110,7 +110,6 @@ def test_validate_rejects_a_transition_missing_from_the_transition_table(steps):
         commit_state.validate()
 
 
-@pytest.mark.slow
 def test_simulator_checks_the_final_commit_state_transition_of_short_transactions(monkeypatch):
     last_step = (Phase.DECIDING, Phase.COMMITTED, CommitProtocol.ONE_PHASE)
     monkeypatch.setattr(state, "_LEGAL_STEPS", state._LEGAL_STEPS - {last_step})

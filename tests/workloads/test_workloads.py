@@ -57,7 +57,6 @@ def test_every_workload_is_registered_and_has_a_checker_model() -> None:
     assert {maker(Random(1)).model for maker in MAKERS.values()} <= {*MODELS, *own}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("workload", sorted(EXPECTED_OPERATIONS))
 def test_workload_completes_every_kind_of_operation_without_faults(workload: str) -> None:
     world = World(
@@ -289,7 +288,6 @@ def test_read_of_a_write_rolled_back_to_a_savepoint_is_detected() -> None:
     assert any("rolled back" in text for text in found)
 
 
-@pytest.mark.slow
 def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -301,7 +299,6 @@ def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new
     assert "table forms holds" in run_seed(request, 1)[0].violation
 
 
-@pytest.mark.slow
 def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unchecked(*_: object) -> None:
         return None

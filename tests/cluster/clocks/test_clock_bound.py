@@ -280,7 +280,6 @@ def test_t1_clock_error_bound_rises_as_the_kernel_clock_error_grows() -> None:
     assert len(set(_bounds(world))) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error_us", [600_000, 1 << 62])
 def test_t1_clock_error_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     error_us: int,

@@ -93,7 +93,6 @@ def test_t7_new_leader_commits_above_the_read_timestamps_of_an_old_leader_with_a
     assert (world.run(write_at_new_leader()) > read_ts) != uses_own_error
 
 
-@pytest.mark.slow
 def test_commit_wait_of_one_batch_does_not_hold_up_the_next():
     world = pinned_world(BOUND_US, error_us=10_000)
     connections = [world.connect(1) for _ in range(18)]

@@ -93,7 +93,6 @@ def test_t8_leader_whose_clock_is_hours_ahead_affects_no_other_node_and_recovers
     assert world.at(1, "UPDATE t SET v = v + 1", "SELECT DISTINCT v FROM t") == [(3,)]
 
 
-@pytest.mark.slow
 def test_t8_node_that_starts_alone_does_not_trust_its_clock():
     world = pinned_world(50_000, error_us=1_000)
     for host in world.hosts:
@@ -126,7 +125,6 @@ def test_t8_small_clock_step_is_confirmed_without_waiting_for_a_paused_node():
     assert clock.within_bound()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("step_us", [-500_000, -5_000_000])
 def test_t8_reads_see_earlier_commits_after_all_clocks_step_back_together(step_us, restarts):
@@ -262,7 +260,6 @@ def test_t9_joining_node_receives_the_clusters_time_offset():
     assert world.at(2, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
 
 
-@pytest.mark.slow
 def test_t9_multi_node_cluster_suggests_the_time_offset_command_after_all_clocks_are_set_back():
     world = pinned_world(50_000, error_us=1_000)
     for jump_us in (5 * HOUR_US, 0):

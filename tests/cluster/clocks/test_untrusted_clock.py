@@ -254,7 +254,6 @@ def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("declared_error_us", [0, 5_000])
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
 def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_error_bound(
@@ -353,7 +352,6 @@ def test_t1_draining_does_not_transfer_a_lease_to_a_node_with_an_untrusted_clock
     assert world.loop.now_us / 1e6 - before_s < 3
 
 
-@pytest.mark.slow
 def test_leadership_is_stable_while_all_clocks_are_untrusted() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")

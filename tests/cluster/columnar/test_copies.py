@@ -70,7 +70,6 @@ def test_storage_parameter_forces_or_forbids_a_columnar_copy():
         world.at(1, "ALTER TABLE t SET (columnar = sometimes)")
 
 
-@pytest.mark.slow
 def test_columnar_copy_stays_correct_under_writes_during_build_compaction_and_gc(monkeypatch):
     for name in ("STEP_VERSIONS", "INSERT_BYTES", "PENDING_VERSIONS_MIN", "COMPACT_VERSIONS_MIN"):
         monkeypatch.setattr(copy, name, 1)
@@ -176,7 +175,6 @@ def test_columnar_copy_is_correct_when_a_new_column_reuses_a_rolled_back_columns
     assert len(on_columns(world, reader)) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
 def test_columnar_copy_is_not_read_after_applying_changes_to_it_failed(error, monkeypatch):
     world = with_table(started=1)

@@ -23,7 +23,6 @@ TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 OR
 LOCKS = "the transaction takes locks, or has written to one of the tables"
 
 
-@pytest.mark.slow
 def test_columnar_query_on_every_replica_sees_the_latest_commit():
     world = with_table()
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (10)")
@@ -34,7 +33,6 @@ def test_columnar_query_on_every_replica_sees_the_latest_commit():
         assert outcome(world, reader, ROWS) == [node]
 
 
-@pytest.mark.slow
 def test_columnar_copies_are_used_only_by_non_locking_reads_of_tables_the_transaction_has_not_written():
     world = with_table(started=1)
     world.at(1, "CREATE TABLE other (k int)")
@@ -53,7 +51,6 @@ def test_columnar_copies_are_used_only_by_non_locking_reads_of_tables_the_transa
     assert (outcome(world, connection, ROWS), world.execute(connection, ROWS)) == ([1], before)
 
 
-@pytest.mark.slow
 def test_columnar_query_computes_virtual_columns_with_their_current_expression():
     world = with_table(started=1)
     world.at(1, "ALTER ROLE root SET txndb.compatibility = postgres18")
@@ -101,7 +98,6 @@ def _create_query_tables(world):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("distribution", ["auto", "broadcast", "shuffle"])
 def test_fully_and_partly_columnar_queries_match_the_row_engine(distribution):
     world = with_table(started=1)
@@ -183,7 +179,6 @@ def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):
     assert len(world.execute(connection, TOTAL)) == 2
 
 
-@pytest.mark.slow
 def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
     world = five_nodes()
     place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
@@ -198,7 +193,6 @@ def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas
     assert outcome(world, connections[3], GROUPS) == [3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"])
 def test_time_zone_conversions_around_dst_transitions_match_the_row_engine(zone):
     world = with_table(started=1)
@@ -239,7 +233,6 @@ def test_explain_analyze_includes_the_time_of_a_columnar_subplan():
     assert plan["Actual Total Time"] >= plan["Plans"][0]["Actual Total Time"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "READ COMMITTED"])
 def test_query_sees_the_bulk_writes_of_its_own_transaction(level, monkeypatch):
     monkeypatch.setattr(backfill, "BUFFERED_ROWS_MAX", 4)

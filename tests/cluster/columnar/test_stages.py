@@ -181,7 +181,6 @@ def test_explain_shows_the_stages_without_running_them():
     ]
 
 
-@pytest.mark.slow
 def test_only_a_query_with_much_work_is_spread_if_one_node_has_every_range(monkeypatch):
     world = with_table()
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (7), (14)")
@@ -193,7 +192,6 @@ def test_only_a_query_with_much_work_is_spread_if_one_node_has_every_range(monke
     assert outcome(world, connection, query) == [1]
 
 
-@pytest.mark.slow
 def test_queries_over_five_nodes_match_the_row_engine(cluster, monkeypatch):
     monkeypatch.setattr(exchanges, "GATHERED_BYTES_MAX", 0)
     connection = spread(cluster, "on", 2)
@@ -210,7 +208,6 @@ def test_queries_over_five_nodes_match_the_row_engine(cluster, monkeypatch):
     assert outcome(cluster, connection, JOIN) == [1, 2, 3, 4, 5]
 
 
-@pytest.mark.slow
 def test_node_with_another_version_of_duckdb_computes_no_hashes(cluster, reads):
     connection = spread(cluster, "shuffle", 2)
     expected = on_columns(cluster, connection, JOIN)
@@ -251,7 +248,6 @@ def test_exchanges_are_background_work_so_that_transactions_go_first(stored_outp
 # --- faults
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["fails", "is slow"])
 def test_only_the_task_of_a_failed_or_slow_node_runs_again(cluster, before_tasks, reads, fault):
     connection = forced(cluster, 2)
@@ -274,7 +270,6 @@ def test_only_the_task_of_a_failed_or_slow_node_runs_again(cluster, before_tasks
     assert held(cluster) == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_tasks_that_all_take_longer_than_estimated_do_not_run_again(cluster, before_tasks, reads):
     connection = forced(cluster, 2)
     expected = on_columns(cluster, connection, GROUPS)
@@ -287,7 +282,6 @@ def test_tasks_that_all_take_longer_than_estimated_do_not_run_again(cluster, bef
     assert [stage.reruns for stage in reads[-1].reports] == [0, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_query_survives_a_node_that_keeps_output(cluster, stored_outputs, before_tasks, reads, fault):
     connection = spread(cluster, "shuffle", 2)
@@ -307,7 +301,6 @@ def test_query_survives_a_node_that_keeps_output(cluster, stored_outputs, before
     assert victim not in reads[-1].reports[0].nodes
 
 
-@pytest.mark.slow
 def test_all_consumers_read_the_same_run_of_a_task(cluster, stored_outputs, before_tasks, reads, monkeypatch):
     """One consumer has read the first run's output when it is lost, and the second run numbers the rows differently."""
     query = "SELECT count(*), sum(s.k) FROM (SELECT k, row_number() OVER () - 1 AS n FROM t) s JOIN t ON t.k = s.n"
@@ -341,7 +334,6 @@ def _drop_outputs(world, node):
             query.drop(number)
 
 
-@pytest.mark.slow
 def test_statement_runs_on_rows_after_three_losses(stored_outputs, before_tasks, monkeypatch):
     world = five_nodes()
     world.sql("ALTER TABLE t CONFIGURE ZONE USING num_replicas = 5")
@@ -364,7 +356,6 @@ async def _never_end_later_stages(node, task):
         await asyncio.Event().wait()
 
 
-@pytest.mark.slow
 def test_timeout_reaches_all_tasks_and_frees_their_output(cluster, stored_outputs, before_tasks):
     connection = spread(cluster, "shuffle", 2)
     on_columns(cluster, connection, JOIN)
@@ -376,7 +367,6 @@ def test_timeout_reaches_all_tasks_and_frees_their_output(cluster, stored_output
     assert held(cluster) == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_workers_drop_the_output_of_a_gateway_that_falls_silent(cluster, stored_outputs, before_tasks):
     connection = spread(cluster, "shuffle", 2)
     on_columns(cluster, connection, JOIN)
@@ -390,7 +380,6 @@ def test_workers_drop_the_output_of_a_gateway_that_falls_silent(cluster, stored_
     assert held(cluster) == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_copies_keep_the_snapshot_of_a_running_query(cluster, before_tasks, reads, monkeypatch):
     monkeypatch.setattr(copies, "HISTORY_US", 1_500_000)
     monkeypatch.setattr(copy, "COMPACT_VERSIONS_MIN", 1)

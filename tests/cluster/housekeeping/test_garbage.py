@@ -52,7 +52,6 @@ def count_keys(world: LeaseWorld, start: bytes, end: bytes, at=None) -> int:
     return world.run(count())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["DROP TABLE t", "TRUNCATE t"])
 def test_dropped_large_table_is_readable_until_gc_removes_it_without_tombstones(statement: str) -> None:
     world = with_table(LeaseWorld())

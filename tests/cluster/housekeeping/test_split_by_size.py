@@ -64,7 +64,6 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     assert not set(scans) - {1}
 
 
-@pytest.mark.slow
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
     """A split by size is postponed while a long-running transaction holds locks in the range.
 
@@ -178,7 +177,6 @@ def test_unsplittable_range_too_large_for_a_raft_snapshot_is_replicated_after_gc
     assert _replica_counts(world) == {2}
 
 
-@pytest.mark.slow
 def test_ranges_with_two_replicas_get_a_third_before_other_ranges_get_a_second_replica(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

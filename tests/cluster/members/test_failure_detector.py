@@ -75,7 +75,6 @@ def reports_sent(world, monkeypatch, seconds):
     return sent[Report]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "least", "most"), [(Since.GOSSIP, 10, 25), (Since.GOSSIP - 1, 50, 50)])
 def test_idle_node_sends_status_reports_to_every_peer_only_at_old_cluster_versions(
     one_probe, monkeypatch, version, least, most

@@ -89,7 +89,6 @@ def test_t1_node_moved_to_another_host_does_not_serve_until_the_clock_error_boun
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-@pytest.mark.slow
 def test_t1_node_moved_to_another_host_with_an_unsynchronized_clock_does_not_start() -> None:
     """A node that was moved to a host with an unsynchronized clock fails to start twice, while its peers keep
     serving.

@@ -92,7 +92,6 @@ def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
     return newcomer.ready and sorted(known) == [1, 2, 3, core.node.node]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 2])
 @pytest.mark.parametrize("how", ["answer", "outcome", "newcomer"])
 def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> None:
@@ -131,7 +130,6 @@ def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> 
     assert _all_members_run(world, newcomer)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 3], ids=["one-host", "several-hosts"])
 def test_node_that_repeatedly_loses_power_while_joining_is_added_exactly_once(seed: int) -> None:
     world = LeaseWorld(seed=seed)

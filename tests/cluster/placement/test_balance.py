@@ -15,7 +15,6 @@ from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.meter import Meter
 
 
-@pytest.mark.slow
 def test_rebalancing_evens_out_replicas_and_then_stops():
     world = PlaceWorld(5, 9)  # With the range of system data, there are ten.
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)

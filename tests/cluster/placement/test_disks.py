@@ -54,7 +54,6 @@ def test_replica_repair_uses_a_nearly_full_node_only_if_no_other_node_has_room()
     assert choose_change(voters, [filling], Zone(), balance=True) == (Reason.REPAIR, 4, 3)
 
 
-@pytest.mark.slow
 def test_replicas_move_off_a_node_before_its_small_disk_is_full():
     world = PlaceWorld(4, 7)
     world.sql("UPDATE t SET v = repeat('x', 20000)")

@@ -28,7 +28,6 @@ def before_the_merge(monkeypatch, do):
     return lambda: not due
 
 
-@pytest.mark.slow
 def test_ranges_on_different_nodes_merge_except_at_manual_split_points():
     world = PlaceWorld(5, 4, range_merge_after=1_000_000)
     world.wait(6)
@@ -55,7 +54,6 @@ def test_G14_range_frozen_for_a_merge_serves_again_after_its_leader_dies(monkeyp
     world.assert_consistent()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("again", [False, True], ids=["merged", "split again"])
 @pytest.mark.parametrize("raft", [RaftOptions(), RaftOptions(**SHORT_LOGS)], ids=["log", "snapshot"])
 def test_G14_node_that_missed_a_merge_catches_up(monkeypatch, raft, again):
@@ -72,7 +70,6 @@ def test_G14_node_that_missed_a_merge_catches_up(monkeypatch, raft, again):
     assert 3 not in world.node(3).store.slots
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_us", [0, 500, 1_000, 2_000, 4_000, 12_000])
 def test_P3_merge_completes_after_all_nodes_lose_power(monkeypatch, after_us):
     world = PlaceWorld(3, 2, range_merge_after=1)
@@ -110,7 +107,6 @@ def test_R1_delayed_duplicate_split_request_does_not_revive_a_merged_range():
     world.assert_consistent()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("range_id", [2, 3], ids=["left", "right"])
 def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypatch, range_id, restart):
@@ -128,7 +124,6 @@ def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypa
     world.until(lambda: sorted(world.node(3).store.slots) == [1, 2], 6)
 
 
-@pytest.mark.slow
 def test_G14_refused_range_merge_is_retried_with_backoff():
     # Rebalancing is off because a new leader would reset the backoff.
     world = PlaceWorld(3, 2, range_merge_after=1, rebalance=False)

@@ -1,7 +1,5 @@
 """Replica repair when nodes become unresponsive, die or return (rules G5, G10 and G11)."""
 
-import pytest
-
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.machine.network import NetworkOptions
@@ -57,7 +55,6 @@ def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
     world.until(lambda: world.holders() == [[1, 2, 4]], 3)
 
 
-@pytest.mark.slow
 def test_G11_range_with_the_fewest_live_voters_is_repaired_first():
     world = PlaceWorld(5, spare=1, rebalance=False)
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 5")
@@ -90,7 +87,6 @@ def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monke
     world.assert_consistent()
 
 
-@pytest.mark.slow
 def test_adding_a_replica_that_fills_the_targets_disk_is_retried_with_backoff(monkeypatch):
     world = PlaceWorld(4, rebalance=False)
     small = world.node(4).store

@@ -15,7 +15,6 @@ def placed(world):
     ]
 
 
-@pytest.mark.slow
 def test_replicas_and_leases_follow_the_tables_zone_configuration():
     world = PlaceWorld(5, 2, localities=SITES, range_merge_after=1_000_000)
     world.sql(

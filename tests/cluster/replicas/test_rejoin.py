@@ -52,7 +52,6 @@ def test_startup_catalog_read_is_retried_after_waiting_longer_than_the_gc_ttl(wo
     world.finish(look)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("answer_only", [False, True], ids=["stream", "answer"])
 def test_follower_catches_up_promptly_after_a_raft_snapshot_or_its_reply_is_lost(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, answer_only: bool

@@ -66,7 +66,6 @@ def test_interrupted_raft_snapshot_resumes_and_does_not_block_commits():
     assert sender.resumed_count == 1 and sender.sent_bytes < 1.2 * incoming.size_bytes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 4], ids=["sender", "receiver"])
 def test_raft_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
     world = start_adding_replica()
@@ -130,7 +129,6 @@ def test_raft_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
     assert not asked
 
 
-@pytest.mark.slow
 def test_replica_that_is_catching_up_applies_entries_in_bounded_batches():
     world = PlaceWorld(node_dead_after=60_000_000)
     world.isolate(3)

@@ -32,7 +32,6 @@ def seconds(world, session, sql):
     return world.now_s - began
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("datagram", [False, True], ids=["breaks", "stays up"])
 @pytest.mark.parametrize("cut", CUTS)
 def test_two_nodes_that_cannot_reach_each_other_serve_through_a_relay_within_two_seconds(cut, datagram):
@@ -51,7 +50,6 @@ def test_two_nodes_that_cannot_reach_each_other_serve_through_a_relay_within_two
         assert sessions[2].execute("SELECT sum(v) FROM t").fetchall() == [(18,)]
 
 
-@pytest.mark.slow
 def test_locks_catalog_leases_and_rpcs_keep_working_through_a_relay_when_a_link_is_cut():
     with SimulatedCluster() as world:
         sessions = with_table(world, 6)
@@ -69,7 +67,6 @@ def test_locks_catalog_leases_and_rpcs_keep_working_through_a_relay_when_a_link_
         assert sessions[1].execute(everyone).fetchall() == sessions[3].execute(everyone).fetchall()
 
 
-@pytest.mark.slow
 def test_restarted_node_serves_although_its_link_to_one_peer_is_cut():
     with SimulatedCluster() as world:
         with_table(world, 3)
@@ -100,7 +97,6 @@ def test_a_dead_node_is_not_reached_through_a_relay():
         assert list(node_of(world, 1).live_peers) == [3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_paused_node_delays_a_scan_of_many_idle_ranges_by_only_one_timeout(nodes):
     with SimulatedCluster(nodes=nodes) as world:
@@ -113,7 +109,6 @@ def test_paused_node_delays_a_scan_of_many_idle_ranges_by_only_one_timeout(nodes
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 2
 
 
-@pytest.mark.slow
 def test_node_that_sends_but_cannot_receive_delays_a_scan_by_only_one_timeout():
     with SimulatedCluster() as world:
         sessions = with_table(world, 12)
@@ -122,7 +117,6 @@ def test_node_that_sends_but_cannot_receive_delays_a_scan_by_only_one_timeout():
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
 
 
-@pytest.mark.slow
 def test_peer_that_stops_receiving_is_detected_even_if_it_was_recently_marked_as_slow():
     """Node 3 has given up on its only relay, so only its direct pings can tell node 1 that it receives nothing."""
     with SimulatedCluster() as world:
@@ -156,7 +150,6 @@ def limit_bandwidth(monkeypatch, mbit_per_s):
     return sizes
 
 
-@pytest.mark.slow
 def test_scan_over_a_slow_link_does_not_resend_pages(monkeypatch):
     with SimulatedCluster() as world:
         writer = world.connect(1, autocommit=True)

@@ -449,7 +449,6 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
 ]
 
 
-@pytest.mark.slow
 def test_copy_from_gives_the_expected_rows_or_error() -> None:
     """Each COPY input is sent repeatedly, once for every chunk size, so that a chunk boundary falls on every byte."""
 

@@ -15,8 +15,6 @@ from tests.support.postgres.server import behaving_as
 from tests.support.sql.dumps import SCRIPT, SCRIPTS, Client, definitions, restored, rows, run
 from txndb.tools.localcluster import LocalCluster
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def txndb_url(tmp_path: Path) -> Iterator[str]:

@@ -46,7 +46,6 @@ def test_index_includes_concurrent_writes_on_both_sides_of_the_backfill_position
     assert world.at(1, query) == expected
 
 
-@pytest.mark.slow
 def test_deleting_an_unindexed_duplicate_keeps_the_index_entry_of_the_other_row(world):
     world.at(1, "UPDATE t SET v = 5 WHERE k = 250")
     task, writer = start_blocked_build(world, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (v)")
@@ -55,7 +54,6 @@ def test_deleting_an_unindexed_duplicate_keeps_the_index_entry_of_the_other_row(
     assert world.at(1, "SELECT k FROM t WHERE v = 5") == [(5,)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("again", ["CREATE INDEX CONCURRENTLY i ON t (v)", "REINDEX INDEX CONCURRENTLY i"])
 def test_another_node_resumes_an_interrupted_index_build_from_its_checkpoint(world, again):
     task, writer = start_blocked_build(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
@@ -84,7 +82,6 @@ def test_unique_index_left_invalid_by_duplicate_rows_becomes_valid_after_delete_
     assert world.at(1, "SELECT k FROM t WHERE abs(v) IN (5, 299)") == [(5,), (299,)]
 
 
-@pytest.mark.slow
 def test_table_with_an_unfinished_index_can_be_rewritten(world):
     task, writer = start_blocked_build(world, "CREATE INDEX CONCURRENTLY i ON t (v, abs(v))")
     world.execute(writer, "SELECT pg_cancel_backend(pid) FROM pg_stat_progress_create_index", "COMMIT")

@@ -16,7 +16,6 @@ def is_locked(world, statement):
     return raised.value.code == "55P03"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("query", ["SELECT k", "SELECT count(*)", "DELETE"])
 def test_row_that_caused_a_filter_error_stays_locked_after_rollback_to_savepoint(query):
     world = leased()

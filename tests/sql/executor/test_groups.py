@@ -125,7 +125,6 @@ def test_a_key_in_a_group_names_its_table_and_its_span(bucket):
     assert list(index.spans) == sorted(index.spans)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", KEYS)
 def test_colocated_tables_give_the_same_results_as_plain_ones(key):
     function = f"CREATE FUNCTION k(i int) RETURNS {key.split()[0]} IMMUTABLE RETURN {KEYS[key]};"

@@ -80,7 +80,6 @@ def test_evenly_spaced_values_spread_evenly_across_buckets(step):
     assert len(counts) == 8 and max(counts.values()) < 300
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clause", ["USING HASH", "WITH (bucket_count = 3)"])
 def test_sharded_indexes_give_the_same_results_as_plain_indexes(clause, monkeypatch):
 

@@ -40,7 +40,6 @@ CHANGES = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "CONCURRENTLY"])
 def test_gin_index_matches_a_full_scan_after_random_writes(how):
     async def run():
@@ -82,7 +81,6 @@ def test_stored_format_of_gin_index_keys_does_not_change():
     ]
 
 
-@pytest.mark.slow
 def test_gist_index_on_range_types_and_scalars_matches_a_full_scan():
     bounds = ("'-Infinity'", "-1e30", "-70", "0", "0.25", "1", "8", "9", "4000", "1e400", "'NaN'")
 

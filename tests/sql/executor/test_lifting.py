@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.sql.harness import Database, error_of, new_session, rows, run_async
 from txndb.sql.parse import normalize
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
@@ -22,7 +20,6 @@ CHANGES = (
 )
 
 
-@pytest.mark.slow
 def test_column_named_like_a_keyword_gives_the_same_rows_as_any_other():
     async def check():
         session = await new_session()
@@ -35,7 +32,6 @@ def test_column_named_like_a_keyword_gives_the_same_rows_as_any_other():
     run_async(check())
 
 
-@pytest.mark.slow
 def test_column_named_like_a_keyword_does_not_change_which_literals_are_lifted():
     for statement in (*QUERIES, *CHANGES):
         expected = normalize(statement.replace("@", "plain"))
@@ -44,7 +40,6 @@ def test_column_named_like_a_keyword_does_not_change_which_literals_are_lifted()
             assert normalize(statement.replace("@", keyword)).values == expected.values, keyword
 
 
-@pytest.mark.slow
 def test_statements_of_one_shape_share_its_entry_and_the_entries_are_bounded():
     async def check():
         database = Database()

@@ -26,7 +26,6 @@ WINDOWS = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [Since.LIMITED_PAGES - 1, Since.LIMITED_PAGES])
 def test_limit_and_offset_return_a_slice_of_the_ordered_rows(version: int) -> None:
     async def scenario() -> None:

@@ -170,7 +170,6 @@ def test_nested_loop_join_matches_a_naive_join(run, kind):
     assert run(node) == _naive(kind, LEFT[:9], matches)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_lookup_join_matches_a_naive_join(run, kind):
     rng = random.Random(kind)

@@ -38,7 +38,6 @@ async def outcomes_in_graph(seed, *, memory_bytes=None):
     return outcomes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_sets_and_caches_give_the_results_of_running_each_row_alone(seed, monkeypatch):
     usual = run_async(outcomes_in_graph(seed))
@@ -120,7 +119,6 @@ def test_violation_by_the_last_of_many_parents_is_found_with_few_scans(scanned_k
     assert len(scanned_key_counts) <= 4
 
 
-@pytest.mark.slow
 def test_deferred_checks_between_deferred_triggers_share_one_scan(scanned_key_counts):
     async def scenario():
         session = await family("INITIALLY DEFERRED", "INITIALLY DEFERRED")

@@ -43,7 +43,6 @@ async def _session() -> Session:
     return session
 
 
-@pytest.mark.slow
 def test_hashed_and_per_row_subqueries_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     async def answers() -> list[list[tuple[object, ...]]]:
         session = await _session()

@@ -78,7 +78,6 @@ LATER_CHANGES = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_indexes_stay_consistent_under_random_writes_and_ddl(seed: int) -> None:
     async def run() -> None:
@@ -305,7 +304,6 @@ def test_writes_take_exclusive_locks_before_commit() -> None:
     assert run_async(run()) == [4, 1, 3]  # FOR UPDATE also takes the existence lock of the row.
 
 
-@pytest.mark.slow
 def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_function() -> None:
     async def run() -> None:
         db = Database()

@@ -77,7 +77,6 @@ ERRORS = {
 }
 
 
-@pytest.mark.slow
 def test_extension_expressions_give_the_expected_values_and_errors():
     async def run():
         session = await Database().session()
@@ -139,7 +138,6 @@ async def check_searches(session, rng, operator, expected_in_plan):
             assert await outcome(session, sql.format(2)) == expected, sql
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("type_", "operator"), [*(("vector", one) for one in embeddings.DISTANCES), ("halfvec", "<=>")]
 )
@@ -186,7 +184,6 @@ def measure_recall(vectors, queries, operator, limit):
     return run_async(run())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operator", ["<->", "<#>"])
 def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
@@ -194,7 +191,6 @@ def test_hnsw_finds_the_nearest_of_unclustered_vectors(operator, monkeypatch):
     assert measure_recall(vectors, vectors[:10], operator, limit=10) >= 0.95
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operator", ["<#>", "<=>"])
 def test_hnsw_finds_the_nearest_of_clusters_far_from_the_origin(operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
@@ -218,7 +214,6 @@ def record_calls(monkeypatch, owner, name):
     return calls
 
 
-@pytest.mark.slow
 def test_vector_index_is_skipped_only_while_searches_need_too_many_lists(monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
     searches = record_calls(monkeypatch, nearest_scan.VectorIndexScan, "_search")
@@ -354,7 +349,6 @@ def test_stored_format_of_vector_index_entries_does_not_change():
     assert (key.hex(), value.hex()) == ("102964290229012907", "92c4060000803f7ffdc4022907")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operator", "operator_class"), [("<->", "l2"), ("<=>", "cosine"), ("<#>", "ip"), ("<+>", "l1")]
 )

@@ -70,7 +70,6 @@ async def _check(database: Database, sql: str) -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", QUERIES)
 def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> None:
     async def run() -> None:
@@ -87,7 +86,6 @@ _LEFT = "SELECT g % 900 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_seri
 _RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 3000) g"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -105,7 +103,6 @@ def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
     assert run_async(run(1)) == run_async(run(1 << 30))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("made", "read", "code"),
     [
@@ -132,7 +129,6 @@ def test_failed_statement_promptly_frees_the_memory_of_its_cte(
     run_async(run())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

@@ -41,7 +41,6 @@ def test_stored_parser_tables_are_up_to_date() -> None:
     ), "run python -m txndb.sql.parse.build"
 
 
-@pytest.mark.slow
 def test_grammar_has_only_the_expected_shift_reduce_conflicts(caplog: pytest.LogCaptureFixture) -> None:
     level = logger.level
     try:

@@ -62,7 +62,6 @@ def run(*statements):
     return run_async(work())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["literal", "parameter", "function"])
 def test_rare_and_common_values_each_get_one_cached_plan(planned, form):
     query = "SELECT count(note) FROM t WHERE status = $1"
@@ -100,7 +99,6 @@ def test_narrow_and_wide_between_conditions_get_different_plans(planned):
     assert planned == ["t_k", "t_pkey"]
 
 
-@pytest.mark.slow
 def test_analyze_invalidates_custom_plans(planned):
     query = "SELECT count(note) FROM t WHERE status = 'rare1000'"
     run(query, "UPDATE t SET status = 'rare1000'", "ANALYZE t", query, query)
@@ -108,7 +106,6 @@ def test_analyze_invalidates_custom_plans(planned):
     assert planned[-1] == "t_pkey"
 
 
-@pytest.mark.slow
 def test_plan_cache_mode_forces_generic_or_custom_plans(planned):
     queries = ["SELECT count(note) FROM t WHERE status = 'done'"] * 3
     run("SET plan_cache_mode = force_generic_plan", *queries)

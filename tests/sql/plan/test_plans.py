@@ -54,7 +54,6 @@ async def _explain(session: Session, text: str) -> str:
     return "\n".join(row[0] or "" for row in found.rows or [])
 
 
-@pytest.mark.slow
 @pytest.mark.golden
 def test_plans_match_the_golden_files() -> None:
     with asyncio.Runner() as runner:

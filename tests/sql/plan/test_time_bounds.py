@@ -26,7 +26,6 @@ SET_UP = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("column", "value"), list(permutations("dtz", 2)))
 def test_index_scan_matches_a_filter_when_comparing_different_datetime_types(column, value):
     async def run():

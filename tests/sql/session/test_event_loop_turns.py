@@ -100,7 +100,6 @@ def _check_turns(sql: str, expected: str) -> None:
         gc.enable()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_statement_yields_to_the_event_loop_at_short_intervals(
     name: str, monkeypatch: pytest.MonkeyPatch
@@ -110,7 +109,6 @@ def test_statement_yields_to_the_event_loop_at_short_intervals(
     _check_turns(*STATEMENTS[name])
 
 
-@pytest.mark.slow
 def test_search_that_outlasts_a_turn_moves_to_a_worker_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(match_time, "MOMENT_S", 0.001)
     monkeypatch.setattr(match_time, "TURN_S", 0.002)

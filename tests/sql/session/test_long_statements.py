@@ -74,7 +74,6 @@ def test_long_multi_statement_query_yields_to_the_event_loop_and_can_be_canceled
     run_async(run())
 
 
-@pytest.mark.slow
 def test_in_list_with_ten_thousand_parameters_yields_to_the_event_loop_and_is_planned_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -104,7 +103,6 @@ def test_in_list_with_ten_thousand_parameters_yields_to_the_event_loop_and_is_pl
     run_async(run())
 
 
-@pytest.mark.slow
 def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_little_code(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -133,7 +131,6 @@ def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_lit
     run_async(run())
 
 
-@pytest.mark.slow
 def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
     """A VALUES list that is too long to compile in one piece still inserts the right values into every row.
 
@@ -163,7 +160,6 @@ def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
     run_async(run())
 
 
-@pytest.mark.slow
 def test_long_simple_query_yields_to_the_event_loop_and_reports_error_positions() -> None:
     async def run() -> None:
         session = await _session()
@@ -254,7 +250,6 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", _LONG)
 def test_long_statement_compiles_to_short_python_functions_and_returns_correct_rows(
     name: str, monkeypatch: pytest.MonkeyPatch
@@ -300,7 +295,6 @@ def test_a_chain_of_set_operations_resolves_its_types_from_left_to_right() -> No
     run_async(run())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step", [(ExprBinder, "operator"), (Codegen, "function"), (precedence, "_binary")])
 def test_cancel_interrupts_parsing_binding_and_code_generation(
     step: tuple[object, str], monkeypatch: pytest.MonkeyPatch

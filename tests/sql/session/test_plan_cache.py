@@ -122,7 +122,6 @@ def _count_calls(monkeypatch, module, name, calls):
     monkeypatch.setattr(module, name, counted)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sql", "change", "expected"), CHANGES)
 def test_ddl_invalidates_the_cached_plans_that_depend_on_the_changed_object(sql, change, expected):
     async def run():
@@ -195,7 +194,6 @@ def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(m
     assert calls == ["referenced_existence_keys"]
 
 
-@pytest.mark.slow
 def test_row_codecs_of_dropped_tables_are_evicted_from_the_cache():
     async def run():
         root = await Database().session()

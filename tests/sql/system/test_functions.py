@@ -101,7 +101,6 @@ ERRORS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("expression", ERRORS)
 def test_catalog_functions_reject_invalid_arguments(expression: str) -> None:
     with pytest.raises(TxndbError) as caught:

@@ -41,7 +41,6 @@ async def _psql(port: int, script: str) -> str:
     return "\n".join(line.rstrip() for line in output.decode().splitlines())
 
 
-@pytest.mark.slow
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("pgcatalog"), ids=lambda path: path.stem)
 def test_psql_output_matches_the_golden_files(path: Path) -> None:

@@ -6,7 +6,6 @@ import asyncio
 from typing import Any
 
 import psycopg
-import pytest
 
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import reference_database
@@ -35,7 +34,6 @@ functions.
 """
 
 
-@pytest.mark.slow
 def test_recorded_psql_catalog_queries_fail_only_for_missing_objects(postgres_records) -> None:
     queries = catalog_queries(postgres_records)
 
@@ -124,7 +122,6 @@ def _compare(records: Records, record_name: str, queries: list[str]) -> None:
     assert differing == {}
 
 
-@pytest.mark.slow
 def test_psql_catalog_queries_match_postgres(postgres_records) -> None:
     """The catalog queries behind psql's backslash commands return the same rows as on PostgreSQL.
 

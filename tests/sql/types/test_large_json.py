@@ -38,7 +38,6 @@ def _outcome(function: Callable[[str], Any], document: str) -> Any:
         return error.code
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("window", [1, 7, 40])
 def test_incremental_json_parsing_gives_the_same_results_for_any_chunk_size(
     window: int, monkeypatch: pytest.MonkeyPatch

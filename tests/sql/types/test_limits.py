@@ -126,7 +126,6 @@ def _naive(pattern: str, value: str) -> bool:
     return re.fullmatch("".join(parts.get(c) or re.escape(c) for c in pattern), value, re.DOTALL) is not None
 
 
-@pytest.mark.slow
 def test_like_and_ilike_agree_with_an_equivalent_regex() -> None:
     rng = Random(1)
     for _ in range(20_000):

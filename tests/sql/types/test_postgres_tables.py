@@ -44,7 +44,6 @@ def _postgres_answer(connection: object, case: Case) -> str:
     return f"{name[0]}: {'NULL' if value is None else value.decode()}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", sorted(path.name for path in TABLES.glob("*.txt")))
 def test_expressions_give_the_recorded_results(table: str) -> None:
     text = (TABLES / table).read_text()

@@ -33,7 +33,6 @@ from txndb.testing.jepsen.run import remove_leftovers
 from txndb.workloads.api import ConnectionLostError
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -68,7 +67,6 @@ def processes_of(directory: Path) -> list[int]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
@@ -211,7 +209,6 @@ def reaches(links: NamespaceLinks, sender: int, host: str) -> bool:
     return done.returncode == 0
 
 
-@pytest.mark.slow
 def test_network_namespaces_block_only_the_selected_links(links: NamespaceLinks) -> None:
     places = {node: links.place(node) for node in (1, 2, 3)}
     host = places[2].rpc.partition(":")[0]
@@ -247,7 +244,6 @@ print(statistics.median(taken))
 """
 
 
-@pytest.mark.slow
 def test_injected_packet_delay_affects_only_the_selected_node_pairs(
     links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch
 ) -> None:

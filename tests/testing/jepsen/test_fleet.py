@@ -33,7 +33,6 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         yield made
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_recorded_outage_of_a_paused_node_lasts_from_pause_to_resume(fleet: Fleet) -> None:
     before_s = time.monotonic()
@@ -46,7 +45,6 @@ def test_recorded_outage_of_a_paused_node_lasts_from_pause_to_resume(fleet: Flee
     assert not fleet.undisturbed(1, before_s, paused_s) and not fleet.undisturbed(1, paused_s, after_s)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_killed_node_restarts_at_the_same_address(fleet: Fleet) -> None:
     (gateway,) = fleet.gateways()
@@ -56,7 +54,6 @@ def test_killed_node_restarts_at_the_same_address(fleet: Fleet) -> None:
     assert fleet.leaders() in ([1], []) and len(fleet.running()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
     for excuse in ("disk full", ""):
@@ -76,7 +73,6 @@ def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
     assert fleet.restart_down_nodes()
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_late_exit_for_lack_of_space_is_excused_only_if_that_process_had_a_full_disk(tmp_path, monkeypatch):
     require(Capability.MOUNTS)
@@ -98,7 +94,6 @@ def test_late_exit_for_lack_of_space_is_excused_only_if_that_process_had_a_full_
             fleet.problems.clear()
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_gracefully_stopped_node_exits_with_status_0(fleet: Fleet) -> None:
     assert fleet.stop(1) == 0 and fleet.state(1) is NodeState.DOWN
