@@ -124,9 +124,19 @@ class Dml(Queries):
         names = ", ".join(column.name for column in table.writable)
         source = Scope(tuple(Node(column.family, f"s.{column.name}") for column in table.writable))
         both = (own + source).plain()
+        deletion = self.optional(
+            0.3, lambda: clause(" WHEN MATCHED AND {} THEN DELETE", self.condition(both, 2))
+        )
+        assignments = self._assignments(table, both)
+        if any(
+            column.unique and assignments.text.startswith(f"{column.name} =") for column in table.writable
+        ):
+            deletion = sql(
+                ""
+            )  # Whether it frees the new key in time would depend on the order of the target's rows.
         actions = (
-            self.optional(0.3, lambda: clause(" WHEN MATCHED AND {} THEN DELETE", self.condition(both, 2))),
-            clause(" WHEN MATCHED THEN UPDATE SET {}", self._assignments(table, both)),
+            deletion,
+            clause(" WHEN MATCHED THEN UPDATE SET {}", assignments),
             clause(f" WHEN NOT MATCHED THEN INSERT ({names}) VALUES ({listed(source.columns)})"),
         )
         text = f"MERGE INTO {table.name} USING ({{}}) s({names}) ON {{}}{{}}{{}}{{}}"

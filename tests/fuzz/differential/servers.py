@@ -284,6 +284,10 @@ class Servers:
             with self.txndb.steered(statement.steering):
                 actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
+            if actual.error == "42883" and not expected.error and self._retypes_domain_column(text):
+                reason = (
+                    "PostgreSQL keeps the casts of a domain to its base type when a column's type changes"
+                )
         if self.sharded and text.startswith(("CREATE", "ALTER")):
             for name, buckets in self.txndb.query(_UNSHARDED):
                 reply = self.txndb.attempt(f"ALTER INDEX {name} SET (bucket_count = {buckets})", ())
@@ -292,6 +296,16 @@ class Servers:
             self._move_new_tables()
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _retypes_domain_column(self, text: str) -> bool:
+        """Return whether a statement that txndb has refused would change the type of a domain's column."""
+        named = re.match(r"ALTER TABLE (\w+) ALTER COLUMN (\w+) TYPE ", text)
+        return named is not None and bool(
+            self.txndb.query(
+                "SELECT 1 FROM pg_attribute JOIN pg_type t ON t.oid = atttypid "
+                f"WHERE attrelid = '{named[1]}'::regclass AND attname = '{named[2]}' AND typtype = 'd'"
+            )
+        )
 
     def _reload(self, version: int) -> Verdict:
         """Replace txndb's schema by what pg_dump and psql make of it."""
@@ -340,6 +354,14 @@ class Servers:
         text = statement.written()[0]
         if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
             return "PostgreSQL drops an index to change the type of a column"
+        if indexed := re.match(r'55006 cannot CREATE INDEX "(\w+)"', str(expected)):
+            self.postgres.query(undo)
+            self.postgres.begin()
+            if self.postgres.query(
+                "SELECT FROM pg_constraint JOIN pg_class c ON c.oid = confrelid "
+                f"WHERE relname = '{indexed[1]}' AND relispartition"
+            ):
+                return "PostgreSQL cannot index a referenced partition while a deferred check is pending"
         table = re.match(r'23503 insert or update on table "(\w\w)', str(expected))
         if table and REWRITTEN + table[1].upper() in expected.notices:
             return REWRITTEN_ROW

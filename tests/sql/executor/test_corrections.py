@@ -159,3 +159,17 @@ def test_unsupported_input_is_not_reported_as_invalid(text, type_name, sqlstate)
         return await outcome(session, f"SELECT pg_input_is_valid({text}, '{type_name}')")
 
     assert run_async(scenario()).error == sqlstate
+
+
+@pytest.mark.parametrize("ddl", ["CREATE INDEX ON p1 (k)", "ALTER TABLE p DETACH PARTITION p1"])
+def test_ddl_on_a_referenced_partition_does_not_lose_a_deferred_check(ddl):
+    async def scenario():
+        session = await Database().session()
+        await outcome(
+            session,
+            """CREATE TABLE p (k int PRIMARY KEY) PARTITION BY LIST (k); CREATE TABLE p1 PARTITION OF p DEFAULT;
+            CREATE TABLE c (k int REFERENCES p INITIALLY DEFERRED); INSERT INTO p VALUES (1); INSERT INTO c TABLE p""",
+        )
+        return await outcome(session, f"BEGIN; DELETE FROM p; {ddl}; COMMIT")
+
+    assert run_async(scenario()).error == ("55006" if "DETACH" in ddl else "23503")
