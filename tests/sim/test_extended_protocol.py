@@ -137,4 +137,5 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
 def test_simulator_detects_a_statement_batch_that_is_not_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)
+    monkeypatch.setattr("txndb.sim.messages._LOOKS_SHARE", 0.0)  # An open portal would notice the bug first.
     assert "read at" in _violation("bank", seed=3)

@@ -16,6 +16,7 @@ from txndb.sim.canaries import must_be_known
 from txndb.sim.options import FAULTS, NODES_MAX, NODES_MIN, SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_options, run_seeds, shrunk
+from txndb.sim.totals import Totals, by_name
 from txndb.sim.world import Report
 
 _STORY_LINES: Final = 40
@@ -38,6 +39,13 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
     if not first.isdecimal() or not last.isdecimal() or int(last) < int(first):
         raise click.BadParameter("expected a range of seeds A-B, with A <= B")
     return range(int(first), int(last) + 1)
+
+
+periods_option = click.option(
+    "--real-periods/--short-periods",
+    default=None,
+    help="Use the timeouts of production and a fault of minutes in every run, or in none. By default the seed chooses.",
+)
 
 
 @click.command("sim")
@@ -65,6 +73,13 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
     default=10.0,
     help="How long faults are injected, in virtual seconds.",
 )
+@click.option(
+    "--operations",
+    type=click.IntRange(0),
+    default=0,
+    help="Lengthen the calm intervals until at least so many operations have succeeded in each run.",
+)
+@periods_option
 @click.option(
     "--canary",
     multiple=True,
@@ -113,6 +128,8 @@ def command(
     shrink: bool,
     save: Path | None,
     parts: str,
+    operations: int = 0,
+    real_periods: bool | None = None,
 ) -> None:
     """Run the whole cluster in one process under virtual time and injected faults; any run repeats from its seed."""
     request = Request(
@@ -123,6 +140,8 @@ def command(
         canaries=canary,
         parts=parts,
         colocates=colocate,
+        operations=operations,
+        real_periods=real_periods,
     )
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:
@@ -138,9 +157,13 @@ def command(
     else:
         show.head(f"seeds {seeds[0]}-{seeds[-1]} commit {commit()}", None)
         failed = 0
+        totals = Totals()
         for report, story in run_seeds(request, seeds, jobs):
             options = request.options(report.seed)
             failed += show.result(options, parts, report, story, request.replay_line(report.seed))
+            totals.add(report)
+        if not as_json:
+            click.echo(totals.describe(), err=True)
     sys.exit(1 if failed else 0)
 
 
@@ -184,9 +207,11 @@ class ResultPrinter:
         self.trace = trace
         self._shrink = shrink
         self._save = save
+        self._is_single = False
 
     def head(self, title: str, options: WorldOptions | None) -> None:
         """Print the title and options of a run before it starts, unless the output is JSON."""
+        self._is_single = options is not None
         if not self.as_json:
             click.echo(title)
             if options is not None:
@@ -201,6 +226,8 @@ class ResultPrinter:
         if report.ok:
             if not self.as_json and self.trace:
                 click.echo("\n".join(story))
+            if self._is_single and not self.as_json:
+                click.echo(f"situations: {by_name(report.situations) or 'none'}")
             click.echo(msgspec.json.encode(report) if self.as_json else describe(options, report))
             return 0
         if self._shrink:
@@ -238,4 +265,5 @@ def describe(options: WorldOptions, report: Report) -> str:
         f"seed {report.seed:6} {'ok  ' if report.ok else 'FAIL'} {options.workload:8} {options.nodes} nodes "
         f"{report.operations['ok']:5} ok {report.operations['fail']:4} failed {report.operations['info']:3} unknown "
         f"{faults:3} faults {report.virtual_s:6.1f} s at {speed:5.1f}x {report.events:8} events {report.trace_hash[:8]}"
+        f" {report.ok_during_faults:4} ok during faults"
     )

@@ -20,7 +20,9 @@ from txndb.checkers.history import History
 from txndb.errors import QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult, SimHost, SqlSession
 from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.messages import ExtendedSession
+from txndb.sim.wire import WireSession
 from txndb.sql.session.session import Session
 from txndb.sql.session.shortcuts import pipelines
 from txndb.sql.session.shortcuts.routing import Route
@@ -77,7 +79,10 @@ class ClientBehavior:
         if self._messages is None or not self.options.extended:
             return session
         return ExtendedSession(
-            cast(Session, session), lambda: self.options.extended, self._messages, self.reading_us
+            cast(Session | WireSession, session),
+            lambda: self.options.extended,
+            self._messages,
+            self.reading_us,
         )
 
     def hang_up_after_us(self, sql: str) -> int:
@@ -114,7 +119,7 @@ class SimConnection:
         self._timeout_us = timeout_us
         self._behavior = behavior
         self._session: SqlSession | None = None
-        self._node_session: Session | None = None
+        self._node_session: Session | WireSession | None = None
         self._running: asyncio.Task[Any] | None = None
         """The node's task for this connection."""
         self._gone = False
@@ -124,20 +129,31 @@ class SimConnection:
         self._key = host.watch_stop(self._reset)
         self.broken = not host.ready
 
-    async def open(self, database: str = "defaultdb", *, reader_yield_ms: int = 0) -> None:
-        """Log in, with a value for `txndb.reader_yield_after`."""
+    async def open(
+        self, database: str = "defaultdb", *, reader_yield_ms: int = 0, wire: Random | None = None
+    ) -> None:
+        """Log in, with a value for `txndb.reader_yield_after`.
+
+        With `wire`, the connection speaks the wire protocol, in a style that this generator draws. Otherwise it calls
+        the node's session directly.
+        """
         core = self._host.core
         if self.broken or core is None:
             raise ConnectionLostError("the node is not ready")
 
         async def log_in() -> SqlSession:
-            session = await core.new_session("root", database)
+            session: SqlSession
+            if wire is not None and isinstance(core, NodeCore):
+                session = self._session = WireSession(core.pg_server, wire)
+                await session.log_in("root", database)
+            else:
+                session = await core.new_session("root", database)
             if reader_yield_ms:
                 await session.execute(f"SET txndb.reader_yield_after = {reader_yield_ms}", ())
             return session
 
         session = await self._remote(log_in)
-        self._node_session = session if isinstance(session, Session) else None
+        self._node_session = session if isinstance(session, Session | WireSession) else None
         self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
@@ -163,6 +179,8 @@ class SimConnection:
 
         async def as_set() -> list[QueryResult]:
             assert session is not None
+            if isinstance(session, WireSession):
+                return [*await session.pipeline(sql, parameters)]
             prepared = await session.prepare("", sql)
             session.announce_prepared("")
             if self._gone or session.router.route(prepared.source, is_pipelined=True) is not Route.SET:
@@ -210,6 +228,9 @@ class SimConnection:
         timer = self._loop.call_at_us(now + patience_us, self._time_out, answer)
         try:
             return await answer
+        except ConnectionLostError:
+            self.close()
+            raise
         finally:
             timer.cancel()
             self._waiting = None
@@ -229,7 +250,7 @@ class SimConnection:
             done.cancelled() or done.exception()  # the connection has ended, so discard the result
             return
         error = asyncio.CancelledError() if done.cancelled() else done.exception()
-        if error is not None and not isinstance(error, TxndbError):
+        if error is not None and not isinstance(error, TxndbError | ConnectionLostError):
             where = f"n{self._host.machine}: a statement raised"
             self._loop.problems.append(f"{where} {type(error).__name__}: {error}\n{stack_of(error)}")
             error = ConnectionLostError(
@@ -284,10 +305,15 @@ class Client(RecordingClient):
         behavior: ClientBehavior | None = None,
         locking: bool = False,
         reader_yield_ms: int = 0,
+        wire: Random | None = None,
     ) -> None:
-        """Create a client. With `locking`, all reads take locks, so that no clock error can affect them."""
+        """Create a client. With `locking`, all reads take locks, so that no clock error can affect them.
+
+        `wire` is passed to `SimConnection.open`.
+        """
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self._hosts = hosts
+        self._wire = wire
         self._reader_yield_ms = reader_yield_ms
         self._timeout_us = timeout_us
         self.behavior = behavior
@@ -302,7 +328,8 @@ class Client(RecordingClient):
         hosts = [host for host in self._hosts if not host.lost]
         host = hosts[self.rng.randrange(len(hosts))]
         fresh = SimConnection(host, self._timeout_us, self.behavior)
-        await fresh.open(reader_yield_ms=self._reader_yield_ms)
+        await fresh.open(reader_yield_ms=self._reader_yield_ms, wire=self._wire)
+        self._count("direct_login" if self._wire is None else "wire_login")
         return fresh
 
     def _now_us(self) -> int:

@@ -82,7 +82,9 @@ class LastingFault:
         await self._create_table()
         await asyncio.sleep(IDLE_S)
         victim = self._scene.busiest()
-        kind = self._scene.rng.choice(KINDS if self._can_spare(victim) else LINK_KINDS)
+        kind = self._scene.options.lasting or self._scene.rng.choice(
+            KINDS if self._can_spare(victim) else LINK_KINDS
+        )
         fault, serving = self._inject(kind, victim)
         limit_us = SLOW_SERVE_US if kind in ("starved", "stalled_unawares") else SERVE_US
         await asyncio.gather(*(self._check(host, fault, limit_us) for host in serving))

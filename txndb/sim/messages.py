@@ -1,6 +1,7 @@
 """Runs a workload's statements through PostgreSQL's extended query protocol, behind a plain `execute` method.
 
-`ExtendedSession` calls the server's session as the wire server does for Parse, Bind, Execute, Sync and Query messages.
+`ExtendedSession` sends Parse, Bind, Execute, Sync and Query through a `WireSession`, or calls a node's session as the
+wire server would.
 Each transaction is randomly either an explicit block or a *batch*: an implicit transaction that lasts from its first
 message to a Sync or a Query.
 
@@ -29,6 +30,7 @@ import msgspec
 
 from txndb.errors import InFailedTransactionError, QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult
+from txndb.sim.wire import WireSession
 from txndb.sql.session.session import Session
 
 Rows = list[tuple[Any, ...]]
@@ -73,7 +75,7 @@ class ExtendedSession:
 
     def __init__(
         self,
-        session: Session,
+        session: Session | WireSession,
         share: Callable[[], float],
         rng: Random,
         reading_us: Callable[[], int] = lambda: 0,
@@ -134,7 +136,7 @@ class ExtendedSession:
 
     # --- messages
 
-    def _next(self) -> Session:
+    def _next(self) -> Session | WireSession:
         """Return the session to send the next protocol message to, or raise if the client has disconnected."""
         if self._gone:
             raise QueryCanceledError("statement canceled because the client disconnected")

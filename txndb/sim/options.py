@@ -176,7 +176,7 @@ WIDE_ELECTIONS: Final = {"heartbeat_us": 40_000, "election_min_us": 150_000, "el
 Only the expiry of its lease then stops it from serving stale reads (rule L2).
 """
 RAFT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
-    "crash": ("power_torn", "voters_restart"),
+    "crash": ("power_torn", "voters_restart", "power_in_start"),
     "net": ("short_reigns", "lost_handover"),
 }
 """Faults, by category, that target Raft elections and the last write to the Raft log."""
@@ -233,12 +233,35 @@ REGIONS_SHARE: Final = 0.1
 REGION_DELAY_US_MAX: Final = 50_000
 REGION_FAULTS: Final = {"crash": "region_down", "net": "region_cut"}
 REGION_FAULT_WEIGHT: Final = 3
+FAULT_INTERVALS_US: Final = (2_500_000, 5_000_000, 8_000_000)
+CALM_EVENTS_PER_S: Final = 15_000
+"""With so many for each second of faults, the calm intervals take about half of a run's processor time."""
+WIRE_SHARE: Final = 0.85
+POSTGRES_18_SHARE: Final = 0.25
+REAL_PERIODS_SHARE: Final = 0.04
+LONG_FAULTS: Final = frozenset(
+    {
+        "kill",
+        "kill_leader",
+        "power",
+        "blackout",
+        "region_down",
+        "pause",
+        "pause_leader",
+        "full",
+        "clock_unsure",
+    }
+    | {"isolate", "isolate_first", "isolate_busiest", "halves", "one_way", "ring", "bridge", "region_cut"}
+)
+"""The faults that can last for any time."""
+LONG_FAULT_DURATIONS_US: Final = (70_000_000, 70_000_000, 130_000_000, 330_000_000, 630_000_000)
+"""They outlast a lock wait, the time until a node counts as dead, and the record of a transaction's outcome."""
 
 
 class Fault(msgspec.Struct, frozen=True, array_like=True):
     """One scheduled fault or operator action.
 
-    `at_us` is its time, in virtual microseconds since fault injection began. `number` seeds the random generator for
+    `at_us` is its time, in virtual microseconds of fault injection so far. `number` seeds the random generator for
     its details, such as its target and duration, so removing other faults from a schedule does not change them.
     """
 
@@ -291,6 +314,32 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """Whether one more database subscribes to another."""
     streams: bool = False
     """Whether a second bank runs beside the workload, and is rebuilt from a replication slot."""
+    operations: int = 0
+    """The least number of operations that succeed in the run. The calm intervals grow to reach it."""
+    fault_interval_us: int = 0
+    """The time with faults between two calm intervals, or 0 for a single interval of `seconds`."""
+    calm_events: int = 0
+    """The callbacks that all calm intervals run together. This measures their work, so cheap workloads do more."""
+    think_us: int = 0
+    """The mean pause between a client's operations, or 0 to draw it."""
+    workload_parameters: tuple[tuple[str, int | float | str], ...] = ()
+    """Values for attributes of the workload, which replace those that it draws."""
+    copies_under_faults: bool = False
+    """Whether the subscription always copies its tables during the faults, instead of only in some runs."""
+    wire_share: float = 0.0
+    """The share of the workload's clients that speak the wire protocol."""
+    postgres18: bool = False
+    """Whether all sessions use that compatibility mode."""
+    real_periods: bool = False
+    """Whether old versions are kept and collected as in production."""
+    long_fault: str = ""
+    """A fault that begins at the end of `seconds`, and is repaired only after `long_fault_us`."""
+    long_fault_us: int = 0
+    schedules_backups: bool = False
+    stresses: tuple[str, ...] | None = None
+    """The patches of `txndb.sim.smallscale` to apply, or None for those that the seed selects."""
+    lasting: str | None = None
+    """The lasting fault with which the run ends, "" for none, or None to draw it."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -311,13 +360,15 @@ def draw_options(
     sql: bool = False,
     rare: bool = True,
     colocates: bool = False,
+    operations: int = 0,
+    real_periods: bool | None = None,
 ) -> WorldOptions:
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
     means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE` and
-    `REFERENCE`. Optional features use separate random generators, so that adding one does not change the other options
-    of a seed.
+    `REFERENCE`. `real_periods` is drawn if it is None. Optional features use separate random generators, so that adding
+    one does not change the other options of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -363,6 +414,10 @@ def draw_options(
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),
         validate_every_event=_is_small(nodes, clients, seconds),
+        operations=operations,
+        fault_interval_us=derive(seed, "options/calm").choice(FAULT_INTERVALS_US),
+        calm_events=round(seconds * CALM_EVENTS_PER_S) if sql and allowed else 0,
+        wire_share=WIRE_SHARE if sql else 0.0,
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options
@@ -377,7 +432,38 @@ def draw_options(
         options = _with_reference_table(options, always=colocates)
     options = _with_template_copies(options) if sql and DATABASE in allowed else options
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
-    return _with_regions(options, used) if sql else options
+    if not sql:
+        return options
+    options = _with_mode(_with_regions(options, used))
+    return _with_real_periods(options, wanted=real_periods, may_back_up=DATABASE in allowed)
+
+
+def _with_mode(options: WorldOptions) -> WorldOptions:
+    """Use the mode postgres18 in some runs of the current cluster version."""
+    is_drawn = derive(options.seed, "options/mode").random() < POSTGRES_18_SHARE
+    return msgspec.structs.replace(options, postgres18=is_drawn and options.first_version == BINARY_VERSION)
+
+
+def _with_real_periods(options: WorldOptions, *, wanted: bool | None, may_back_up: bool) -> WorldOptions:
+    """Give some runs the timeouts and limits of production, a fault that outlasts them, and a backup schedule."""
+    rng = derive(options.seed, "options/periods")
+    is_drawn = rng.random() < REAL_PERIODS_SHARE
+    if not (is_drawn if wanted is None else wanted):
+        return options
+    can_schedule = may_back_up and options.first_version >= Since.JOBS and options.real_time_holds
+    return msgspec.structs.replace(
+        options,
+        real_periods=True,
+        catalog_lease_us=CATALOG_LEASE_US,
+        outcome_ttl_us=OUTCOME_TTL_US,
+        raft=RaftOptions(reserve_bytes=options.raft.reserve_bytes),
+        clock=msgspec.structs.replace(options.clock, bound_window_us=ClockOptions().bound_window_us),
+        settings=ClusterSettings(),
+        stresses=(),
+        long_fault_us=rng.choice(LONG_FAULT_DURATIONS_US),
+        schedules_backups=rng.random() < 0.5 and can_schedule,
+        long_fault=rng.choice(sorted(LONG_FAULTS.intersection(options.fault_kinds)) or [""]),
+    )
 
 
 def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:

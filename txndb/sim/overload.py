@@ -56,10 +56,10 @@ def slow_processor(step_us: int) -> tuple[Variant, ...]:
     )
 
 
-def overloaded(seed: int) -> tuple[Variant, ...]:
-    """Return the monkey patches that simulate overload for this seed. For most seeds the result is empty."""
+def overloaded(seed: int, *, always: bool = False) -> tuple[Variant, ...]:
+    """Return the monkey patches that simulate overload for this seed. Unless `always` is set, most seeds have none."""
     rng = derive(seed, "overload")
-    if rng.random() >= OVERLOADED_SHARE:
+    if rng.random() >= OVERLOADED_SHARE and not always:
         return ()
     step_us = rng.choice(_STEPS_US)
     run = Guard.run

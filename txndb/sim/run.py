@@ -44,6 +44,8 @@ class Request(msgspec.Struct, frozen=True):
     canaries: tuple[str, ...] = ()
     parts: str = NODE_PARTS
     colocates: bool = False
+    operations: int = 0
+    real_periods: bool | None = None
 
     def options(self, seed: int) -> WorldOptions:
         return draw_options(
@@ -55,6 +57,8 @@ class Request(msgspec.Struct, frozen=True):
             canaries=self.canaries,
             sql=self.parts == NODE_PARTS,
             colocates=self.colocates,
+            operations=self.operations,
+            real_periods=self.real_periods,
         )
 
     def replay_line(self, seed: int) -> str:
@@ -66,6 +70,10 @@ class Request(msgspec.Struct, frozen=True):
             line += f" --nodes {self.nodes}"
         if self.colocates:
             line += " --colocate"
+        if self.operations:
+            line += f" --operations {self.operations}"
+        if self.real_periods is not None:
+            line += " --real-periods" if self.real_periods else " --short-periods"
         for canary in self.canaries:
             line += f" --canary {canary}"
         if self.parts != NODE_PARTS:
@@ -81,11 +89,21 @@ def load_parts(name: str) -> Parts:
 
 
 class HangError(Exception):
-    """Raised when a run exceeds `WALL_SECONDS_MAX` of real time, which suggests an endless loop in the node's code."""
+    """Raised when a run hardly advances in `WALL_SECONDS_MAX` of real time, which suggests an endless loop."""
 
 
-def _hang(number: int, frame: object) -> None:
-    raise HangError(f"the run did not finish within {WALL_SECONDS_MAX} seconds of real time")
+class _HangAlarm:
+    """The handler of a periodic alarm. It lets a run go on for as long as its virtual time advances."""
+
+    def __init__(self, world: World) -> None:
+        self._loop = world.loop
+        self._seen_us = 0
+
+    def __call__(self, number: int, frame: object) -> None:
+        if self._loop.now_us < self._seen_us + 1_000_000:
+            raise HangError(f"a virtual second did not finish within {WALL_SECONDS_MAX} seconds of real time")
+        self._seen_us = self._loop.now_us
+        signal.alarm(WALL_SECONDS_MAX)
 
 
 def run_seed(request: Request, seed: int, echo: bool = False) -> tuple[Report, list[str]]:
@@ -105,7 +123,7 @@ def run_options(
     world = World(options, load_parts(parts), echo=echo, on_violation=stop_in_debugger if debug else None)
     watched = threading.current_thread() is threading.main_thread() and not debug
     if watched:
-        before = signal.signal(signal.SIGALRM, _hang)
+        before = signal.signal(signal.SIGALRM, _HangAlarm(world))
         signal.alarm(WALL_SECONDS_MAX)
     try:
         report = world.run()

@@ -141,6 +141,11 @@ def _shorter(options: WorldOptions) -> Iterator[WorldOptions]:
             )
 
 
+def _less_work(options: WorldOptions) -> Iterator[WorldOptions]:
+    yield msgspec.structs.replace(options, calm_events=0, operations=0, long_fault="")
+    yield msgspec.structs.replace(options, calm_events=0, operations=0)
+
+
 def _fewer_clients(options: WorldOptions) -> Iterator[WorldOptions]:
     for clients in (1, 2, 3, options.clients // 2, options.clients - 1):
         if 0 < clients < options.clients:
@@ -177,6 +182,7 @@ def _faster_wires(options: WorldOptions) -> Iterator[WorldOptions]:
 
 
 _STEPS: Final = (
+    _less_work,
     _shorter,
     _fewer_clients,
     _fewer_nodes,

@@ -98,16 +98,20 @@ SLOW_LEASES_ONE_IN: Final = 7
 
 
 @contextmanager
-def scaled(seed: int) -> Iterator[None]:
-    """Apply the lowered limits and other stress patches that `seed` selects, for the duration of a `with` block."""
-    small = SMALL if seed % ONE_IN == 0 else ()
-    pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
-    suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()
-    slow = SLOW_LEASES if seed % SLOW_LEASES_ONE_IN == 5 else ()
-    pieces = PIECES if seed % 2 else ()
-    probes = FEW_PROBES if seed % 4 < 2 else ()
-    variants = (*probes, *small, *pages, *suspicious, *slow, *pieces, *overloaded(seed))
-    undo = [variant.put() for variant in variants]
+def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]:
+    """Apply the named stress patches, or else those that `seed` selects, for the duration of a `with` block."""
+    choices = {
+        "few_probes": (FEW_PROBES, seed % 4 < 2),
+        "small": (SMALL, seed % ONE_IN == 0),
+        "pages": (PAGES, seed % (2 * ONE_IN) == 0),
+        "suspicious": (SUSPICIOUS, seed % SUSPICIOUS_ONE_IN == 2),
+        "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
+        "pieces": (PIECES, seed % 2 == 1),
+        "overload": (overloaded(seed, always=True), bool(overloaded(seed))),
+    }
+    if stresses is None:
+        stresses = tuple(name for name, (_, is_drawn) in choices.items() if is_drawn)
+    undo = [variant.put() for name in stresses for variant in choices[name][0]]
     try:
         yield
     finally:

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import os
 import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import msgspec
+from click.core import ParameterSource
 
-from txndb.sim.cli import describe
+from txndb.sim.cli import describe, periods_option
 from txndb.sim.replay import save
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_seeds, shrunk
 from txndb.sim.shrink import signature
+from txndb.sim.totals import Totals, by_name
 from txndb.sim.world import Report
 
 _SHRINK_WALL_S = 120.0
@@ -39,6 +41,9 @@ class Summary(msgspec.Struct):
     workloads: Counter[str] = msgspec.field(default_factory=Counter)
     counts: Counter[str] = msgspec.field(default_factory=Counter)
     """Other events: lost frames, nodes that stopped themselves, and errors by SQLSTATE."""
+    ok_during_faults: int = 0
+    situations: dict[str, int] = {}
+    never_occurred: list[str] = []
 
     def add(self, report: Report, workload: str) -> None:
         """Add the results of one run."""
@@ -54,6 +59,12 @@ class Summary(msgspec.Struct):
 
 @click.command()
 @click.option("--minutes", type=click.FloatRange(min=0.01), default=10.0, show_default=True)
+@click.option(
+    "--operations",
+    type=click.IntRange(1),
+    help="Stop when so many have succeeded in all. A time limit then applies only if it is given.",
+)
+@periods_option
 @click.option("--first-seed", type=int, default=1, show_default=True)
 @click.option("--faults", default="all", show_default=True)
 @click.option("--workload", default="", help="One workload instead of all.")
@@ -86,21 +97,35 @@ def main(
     shrink: bool,
     json_path: Path | None,
     parts: str,
+    operations: int | None = None,
+    real_periods: bool | None = None,
 ) -> None:
     """Run seeds until the time is up or the process is interrupted. Print each violation with the command that
     replays it, and a summary at the end.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    request = Request(faults=faults, workload=workload, seconds=seconds, parts=parts)
+    request = Request(
+        faults=faults, workload=workload, seconds=seconds, parts=parts, real_periods=real_periods
+    )
     deadline = time.monotonic() + minutes * 60
+    goal = f"{minutes:g} minutes"
+    if operations and click.get_current_context().get_parameter_source("minutes") is ParameterSource.DEFAULT:
+        deadline = math.inf
+        goal = f"{operations} operations"
     summary = Summary(commit(), first_seed, minutes)
+    totals = Totals()
+    seeds = itertools.takewhile(
+        lambda _: time.monotonic() <= deadline and summary.operations["ok"] < (operations or math.inf),
+        itertools.count(first_seed),
+    )
     stopped = False
     sorts: set[str] = set()
     try:
-        click.echo(f"soak from seed {first_seed}, {minutes:g} minutes, {jobs} jobs, commit {summary.commit}")
-        with contextlib.closing(run_seeds(request, _until(deadline, first_seed), jobs)) as reports:
+        click.echo(f"soak from seed {first_seed}, {goal}, {jobs} jobs, commit {summary.commit}")
+        with contextlib.closing(run_seeds(request, seeds, jobs)) as reports:
             for report, _ in reports:
                 summary.add(report, request.options(report.seed).workload)
+                totals.add(report)
                 if not report.ok:
                     sort = signature(report.violation)
                     _keep(request, report, directory, shrink=shrink and sort not in sorts)
@@ -108,7 +133,10 @@ def main(
     except KeyboardInterrupt:
         stopped = True
         click.echo("interrupted before the time limit")
-    _print(summary)
+    summary.ok_during_faults = totals.ok_during_faults
+    summary.situations = totals.situations
+    summary.never_occurred = totals.never_occurred()
+    _print(summary, totals)
     if json_path is not None:
         json_path.write_bytes(msgspec.json.format(msgspec.json.encode(summary)) + b"\n")
     sys.exit(1 if summary.violations else _STOPPED if stopped else 0)
@@ -126,28 +154,18 @@ def _keep(request: Request, report: Report, directory: Path, *, shrink: bool) ->
     click.echo(f"or with: txndb sim --replay {path}")
 
 
-def _print(summary: Summary) -> None:
+def _print(summary: Summary, totals: Totals) -> None:
     click.echo(
         f"{summary.seeds} seeds, {summary.virtual_hours:.2f} virtual hours, "
         f"{sum(summary.faults.values())} faults, {summary.operations['ok']} operations ok, "
         f"{summary.operations['fail']} failed, {summary.operations['info']} unknown"
     )
-    click.echo(f"workloads {_by_name(summary.workloads)}")
-    click.echo(f"faults {_by_name(summary.faults)}")
-    click.echo(f"other events {_by_name(summary.counts)}")
+    click.echo(f"workloads {by_name(summary.workloads)}")
+    click.echo(f"faults {by_name(summary.faults)}")
+    click.echo(f"other events {by_name(summary.counts)}")
+    click.echo(totals.describe())
     violations = summary.violations
     click.echo(f"{len(violations)} violations" + (f": seeds {sorted(violations)}" if violations else ""))
-
-
-def _by_name(counts: Counter[str]) -> str:
-    return ", ".join(f"{name} {count}" for name, count in sorted(counts.items()))
-
-
-def _until(deadline: float, first_seed: int) -> Iterator[int]:
-    for seed in itertools.count(first_seed):
-        if time.monotonic() > deadline:
-            return
-        yield seed
 
 
 if __name__ == "__main__":

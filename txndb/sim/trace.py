@@ -13,6 +13,8 @@ from array import array
 from collections import Counter, deque
 from typing import Final
 
+from txndb.sim.situations import Situations
+
 _PACK: Final = struct.Struct("<QHH").pack
 _INSTANTS_BUFFERED: Final = 8192
 _STORY_LINES_MAX: Final = 400
@@ -26,6 +28,7 @@ class Trace:
 
     def __init__(self, *, echo: bool = False) -> None:
         self.counts: Counter[str] = Counter()
+        self.situations = Situations()
         self.story: deque[str] = deque(maxlen=None if echo else _STORY_LINES_MAX)
         self._hash = hashlib.blake2b(digest_size=16)
         self._instants = array("Q")

@@ -2,7 +2,8 @@
 
 A run has these phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
 1. *boot*: the nodes start and join, without faults, and the workload creates its tables.
-2. *safety*: clients work while the nemesis injects faults. No invariant may be violated.
+2. *safety*: clients work while the nemesis injects faults. No invariant may be violated. It alternates with *calm*
+   intervals, in which the faults are repaired and the clients work at full speed.
 3. *heal*: the faults end, and within `PROGRESS_US` every client must complete an operation.
 4. *rest*: clients stop. Within `QUIESCE_US`, all locks and transactions must be gone, and replicas must be identical.
 5. *verdict*: all data is read once more, the Raft logs are checked for the log matching property (Ongaro §3.5), and the
@@ -12,7 +13,7 @@ A run has these phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
 The first violation ends the run. A violation is any of:
 - a finding of a checker;
 - an unhandled exception in a callback or task;
-- a failed `validate()`, which runs ten times a second, and in some small runs after every event;
+- a failed `validate()`, which runs ten times a second, and in the safety phase of small runs after every event;
 - a node that stops itself without cause, or serves although its data is damaged;
 - a phase that exceeds its time limit.
 
@@ -23,11 +24,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from random import Random
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -40,6 +42,7 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
 from txndb.sim.broken import without
+from txndb.sim.broken.variants import Variant
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import Core, Machinery, Parts, SimHost
@@ -52,23 +55,27 @@ from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
 from txndb.sim.options import JOB, Fault, WorldOptions, calm
 from txndb.sim.safety import RaftWatch
-from txndb.sim.schedule import Schedule
+from txndb.sim.schedule import FaultClock, Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
+from txndb.sim.traffic import Traffic
 from txndb.sim.versions import version_ahead
+from txndb.sim.watchers.logged_errors import reporting_logged_errors
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.workloads import MAKERS, Workload
+from txndb.workloads.snapshots import use_postgres18
 from txndb.workloads.verdicts import judge
 
 BOOT_US: Final = 60_000_000
 PROGRESS_US: Final = 60_000_000
 STOP_US: Final = 90_000_000
 QUIESCE_US: Final = 60_000_000
-PROOFS: Final = 5
-"""How many operations a client completes after the faults end before it slows down to wait for the other clients."""
-PROVEN_PAUSE_S: Final = 0.5
+STANDSTILL_US: Final = 1_200_000_000
+CALM_POLL_S: Final = 0.02
+LONG_FAULT_OPERATIONS: Final = 20
+"""About so many operations are tried by each client during a fault of minutes."""
 PROGRESS_TIMEOUT_US: Final = 30_000_000
 VALIDATE_US: Final = 100_000
 COLLECT_US: Final = 10_000_000
@@ -95,6 +102,11 @@ class Report(msgspec.Struct, frozen=True):
     trace_hash: str
     schedule: tuple[Fault, ...] = ()
     """The actions of the nemesis and the operator, recorded only for failed runs."""
+    ok_during_faults: int = 0
+    """The operations that succeeded while a fault of the nemesis was waiting for its repair."""
+    situations: dict[str, int] = {}
+    """How often each rare situation occurred (`txndb.sim.situations`)."""
+    processor_s: float = 0.0
 
 
 class World:
@@ -131,10 +143,18 @@ class World:
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
         self.workload: Workload = MAKERS[options.workload](derive(options.seed, "workload"))
+        for name, value in options.workload_parameters:
+            Variant(self.workload, name, value).put()
+        think_us = options.think_us or derive(options.seed, "think").choice((50_000, 150_000, 400_000))
+        self._traffic = Traffic(self.loop, self.workload, think_us)
+        total_us = round(options.seconds * 1e6)
+        self._fault_intervals = range(0, total_us, options.fault_interval_us or max(1, total_us))
+        self._fault_clock = FaultClock(self.loop)
+        schedule = partial(Schedule, self.loop, options, clock=self._fault_clock, surge=self._traffic.surge)
         self._schedules = (
-            Schedule(self.loop, options, "nemesis", options.fault_kinds, options.fault_every_us),
-            Schedule(self.loop, options, "operator", options.database_kinds, options.database_every_us),
-            Schedule(self.loop, options, "churn", options.churn_kinds, options.churn_every_us),
+            schedule("nemesis", options.fault_kinds, options.fault_every_us),
+            schedule("operator", options.database_kinds, options.database_every_us),
+            schedule("churn", options.churn_kinds, options.churn_every_us),
         )
         scene = Scene(self.loop, self.hosts, self.network, options, derive(options.seed, "scene"))
         self.nemesis = Nemesis(scene, self._schedules[0])
@@ -150,12 +170,10 @@ class World:
         self.churn = Churn(self.hosts, self._schedules[2], self.trace, self._add_host)
         self._raft_watch = RaftWatch()
         self.phase = "boot"
-        self._stopping = False
-        self._clients: list[Client] = []
-        self._done_at_heal: dict[Client, int] = {}
-        """Operations each client had done when the faults ended."""
         self._tasks: list[asyncio.Task[None]] = []
-        self._think_us = derive(options.seed, "think").choice((50_000, 150_000, 400_000))
+        self._ok_during_faults = 0
+        self._progress_us = 0
+        """When the phase began, or an operation last succeeded."""
 
     def _watch(self, host: SimHost) -> None:
         host.on_fatal = self._on_fatal
@@ -186,6 +204,7 @@ class World:
             page_rows=options.page_rows,
             backup_file_bytes=512 if JOB in options.database_kinds else 65_536,
             raft=options.raft,
+            real_periods=options.real_periods,
             policy=Policy(settings=options.settings),
             promises=Promises(
                 self.loop.problems.append,
@@ -199,6 +218,7 @@ class World:
     def run(self) -> Report:
         """Run all phases of the simulation, and return the report."""
         started = time.perf_counter()
+        used_s = time.process_time()
         violation = ""
         collecting = gc.isenabled()
         gc.disable()
@@ -208,7 +228,11 @@ class World:
         if not settled:
             gc.freeze()  # collections during the run need not look at what was there before
         try:
-            with without(self.options.canaries), scaled(self.options.seed):
+            with (
+                without(self.options.canaries),
+                scaled(self.options.seed, self.options.stresses),
+                reporting_logged_errors(self.hosts, self.loop.problems.append),
+            ):
                 self._drive(self._run_phases())
         except ViolationError as error:
             violation = str(error)
@@ -223,7 +247,7 @@ class World:
                 gc.enable()
         if violation:
             violation = f"[{self.phase}, {self.loop.now_us / 1e6:.3f} s] {violation}"
-        report = self._report(violation, time.perf_counter() - started)
+        report = self._report(violation, time.perf_counter() - started, time.process_time() - used_s)
         self.loop.dispose()
         return report
 
@@ -231,9 +255,9 @@ class World:
         if self._on_violation is not None:
             self._on_violation(self, error)
 
-    def _report(self, violation: str, wall_s: float) -> Report:
+    def _report(self, violation: str, wall_s: float, processor_s: float) -> Report:
         for host in self.hosts:
-            self._count_placement(host)
+            self._count_metrics(host)
         counts = dict(sorted(self.trace.counts.items()))
         types = Counter(op.type for op in self.history.ops)
         outcomes = {kind: types[kind] for kind in ("ok", "fail", "info")}
@@ -244,11 +268,14 @@ class World:
             events=self.loop.callbacks_run,
             virtual_s=self.loop.now_us / 1e6,
             wall_s=wall_s,
+            processor_s=processor_s,
             faults={k.removeprefix("fault_"): n for k, n in counts.items() if k.startswith("fault_")},
             counts={k: n for k, n in counts.items() if not k.startswith("fault_")},
             operations=outcomes,
             trace_hash=self.trace.digest(),
             schedule=self.schedule() if violation else (),
+            ok_during_faults=self._ok_during_faults,
+            situations=self.trace.situations.occurred(self.trace.counts),
         )
 
     def schedule(self) -> tuple[Fault, ...]:
@@ -269,9 +296,11 @@ class World:
         main.result()
 
     def _look(self) -> None:
+        if self.loop.now_us > self._progress_us + self.options.long_fault_us + STANDSTILL_US:
+            raise ViolationError(f"timeout ({STANDSTILL_US / 1e6:.0f} s): the phase does not end")
         if self.loop.problems:
             raise ViolationError(self.loop.problems[0])
-        for task in self._tasks:
+        for task in (*self._traffic.tasks, *self._tasks):
             if task.done():
                 task.result()
         for host in self.hosts:
@@ -287,16 +316,20 @@ class World:
         if wrong := self._raft_watch.look(host):
             self.loop.problems.append(wrong)
         self._raft_watch.forget(host.machine)
-        self._count_placement(host)
+        self._count_metrics(host)
 
-    def _count_placement(self, host: SimHost) -> None:
+    def _count_metrics(self, host: SimHost) -> None:
         if isinstance(host.core, NodeCore):
+            if host.ready or host.stopping:
+                self.trace.situations.add_metrics(host.core.counters())
             for name, count in host.core.node.placement.metrics().items():
                 if count and name.endswith("_total"):
                     self.trace.counts[name.removeprefix("txndb_").removesuffix("_total")] += int(count)
 
     def _validate_event(self, incarnation: Incarnation) -> None:
         """Validate the machine whose process has just run a callback. No other machine's state can have changed."""
+        if self.phase != "safety":
+            return
         for host in self.hosts:
             if host.incarnation is incarnation and host.ready and host.core is not None:
                 incarnation.context.copy().run(host.core.validate)
@@ -305,29 +338,16 @@ class World:
     async def _run_phases(self) -> None:
         options = self.options
         await self._boot()
-        self._enter("safety")
-        self.network.options = options.network
         for number in range(options.clients):
-            self._clients.append(self._client(number))
-        tasks = self._tasks = [self.loop.create_task(self._work(client)) for client in self._clients]
-        harm = self.loop.create_task(self.nemesis.run())
-        administration = self.loop.create_task(self.operator.run())
-        churn = self.loop.create_task(self.churn.run())
-        self._tasks += [administration, churn]
-        await asyncio.sleep(options.seconds)
-        harm.cancel()
-        self._tasks.pop().cancel()
-        self._tasks.remove(administration)
-        administration.cancel()
-        await asyncio.gather(administration, return_exceptions=True)
-        await self.operator.finish()
-        self._enter("heal")
-        for client in self._clients:
-            if client.behavior is not None:
-                client.behavior.options = ClientOptions()
-        await self.nemesis.heal()
+            self._traffic.add(self._client(number))
+        await self._alternate_faults_and_calm()
+        if options.long_fault:
+            await self._hold_long_fault()
+        await self._end_faults("heal")
         await self._require_progress()
-        self._stopping = True
+        await self._work_calmly(len(self._fault_intervals) + 1)
+        self._traffic.stop()
+        tasks = self._traffic.tasks
         await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients are still waiting")
         await self.operator.settle()
         self._enter("rest")
@@ -348,12 +368,14 @@ class World:
         rng = derive(self.options.seed, "lasting")
         scene = Scene(self.loop, self.hosts, self.network, self.options, rng)
         fault = lasting.LastingFault(scene, self.loop.problems.append)
-        if rng.random() < lasting.SHARE and self.options.fault_kinds and fault.is_possible():
+        is_drawn = rng.random() < lasting.SHARE and self.options.fault_kinds and self.options.lasting is None
+        if (is_drawn or self.options.lasting) and fault.is_possible():
             self._enter("lasting")
             await fault.run()
 
     def _enter(self, phase: str) -> None:
         self.phase = phase
+        self._progress_us = self.loop.now_us
         self.loop.limits_tenants = phase not in ("verdict", "lasting")
         self.trace.note(self.loop.now_us, f"phase {phase}")
 
@@ -381,15 +403,78 @@ class World:
         client = self._client(-1)
         await self._until(lambda: not self._under_replicated(), BOOT_US, self._under_replicated)
         await self._until(lambda: not self._why_not_quiet(), BOOT_US, self._why_not_quiet)
+        if self.options.postgres18:
+            await use_postgres18(client)
         await self.workload.set_up(client)
         await self.operator.set_up(client)
         client.close()
 
+    async def _alternate_faults_and_calm(self) -> None:
+        """Inject faults for `seconds` in all, with a calm interval before each interval of faults."""
+        options = self.options
+        starts_us = self._fault_intervals
+        self._tasks = [
+            self.loop.create_task(actor.run()) for actor in (self.nemesis, self.operator, self.churn)
+        ]
+        for number, start_us in enumerate(starts_us, 1):
+            if start_us or options.operations or options.calm_events:
+                await self._end_faults("calm")
+                await self._until(lambda: not self._not_ready(), PROGRESS_US, self._not_ready)
+                await self._work_calmly(number)
+            self._enter("safety")
+            self.network.options = options.network
+            self._traffic.behave(options.client)
+            self._fault_clock.start()
+            await self._fault_clock.sleep_until(min(start_us + starts_us.step, starts_us.stop))
+            self._fault_clock.stop()
+        actors, self._tasks = self._tasks, []
+        for task in actors:
+            task.cancel()
+        for outcome in await asyncio.gather(*actors, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+        await self.operator.finish()
+
+    async def _hold_long_fault(self) -> None:
+        """Replace the running faults by one that lasts for minutes, during which the clients work slowly."""
+        options = self.options
+        await self._end_faults("long fault")
+        await self._require_progress()
+        self._traffic.surge()
+        rng = derive(options.seed, "long fault")
+        await asyncio.sleep(rng.random() * CALM_POLL_S)
+        unending = msgspec.structs.replace(options, fault_lasts_us=100 * options.long_fault_us)
+        self.nemesis.begin(options.long_fault, Scene(self.loop, self.hosts, self.network, unending, rng))
+        self._count("long_fault")
+        think_us = self._traffic.think_us
+        self._traffic.think_us = options.long_fault_us // LONG_FAULT_OPERATIONS
+        await asyncio.sleep(options.long_fault_us / 1e6)
+        self._traffic.think_us = think_us
+        self._traffic.surge()
+
+    async def _end_faults(self, phase: str) -> None:
+        self._enter(phase)
+        self._traffic.behave(ClientOptions(extended=self.options.client.extended))
+        await self.nemesis.heal()
+
+    async def _work_calmly(self, number: int) -> None:
+        """Run the calm interval with this number, until it has had its share of the run's events and operations."""
+        intervals = len(self._fault_intervals) + 1
+        wanted = max(self.trace.counts["ok"] + 1, self.options.operations * number // intervals)
+        until_event = self.loop.callbacks_run + self.options.calm_events // intervals
+        while self.trace.counts["ok"] < wanted or self.loop.callbacks_run < until_event:
+            self._traffic.surge(sys.maxsize)
+            await asyncio.sleep(CALM_POLL_S)
+            if self.loop.now_us > self._progress_us + PROGRESS_US:
+                raise ViolationError(f"timeout ({PROGRESS_US / 1e6:.0f} s): no operation succeeded")
+        self._traffic.surge()
+
     async def _require_progress(self) -> None:
-        before = self._done_at_heal = {client: client.operations_ok for client in self._clients}
+        clients = self._traffic.clients
+        before = {client: client.operations_ok for client in clients}
 
         def stuck() -> str:
-            numbers = [n for n, client in enumerate(self._clients) if client.operations_ok <= before[client]]
+            numbers = [n for n, client in enumerate(clients) if client.operations_ok <= before[client]]
             return f"clients {numbers} made no progress" if numbers else ""
 
         await self._until(lambda: not self._not_ready(), PROGRESS_US, self._not_ready)
@@ -496,6 +581,7 @@ class World:
 
     def _client(self, number: int) -> Client:
         drawn = 0 <= number < self.options.clients
+        wire = derive(self.options.seed, "wire", number)
         is_final = self.phase == "verdict"
         return Client(
             number,
@@ -520,25 +606,14 @@ class World:
             else None,
             locking=not self.options.real_time_holds,
             reader_yield_ms=self.options.reader_yield_ms,
+            wire=wire if drawn and wire.random() < self.options.wire_share else None,
         )
 
     def _count(self, what: str) -> None:
         self.trace.counts[what] += 1
-
-    async def _work(self, client: Client) -> None:
-        rng: Random = client.rng
-        while not self._stopping:
-            before = client.operations_ok
-            await self.workload.operate(client)
-            pause = rng.random() * 2.0 * self._think_us
-            if client.operations_ok == before:
-                pause += 20_000
-            await asyncio.sleep(pause / 1e6)
-            if client.operations_ok >= self._done_at_heal.get(client, client.operations_ok) + PROOFS:
-                await asyncio.sleep(
-                    PROVEN_PAUSE_S
-                )  # at full speed, these clients would take a quarter of a run
-        client.close()
+        if what == "ok":
+            self._progress_us = self.loop.now_us
+            self._ok_during_faults += self.nemesis.is_active
 
     # --- nodes that stop themselves -------------------------------------------------------------------------------
 

@@ -13,7 +13,6 @@ Invariants:
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import socket
 from collections.abc import Callable
@@ -28,6 +27,7 @@ from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.loop import VirtualLoop
+from txndb.sim.machine.sockets import ServerTransport
 from txndb.tools.retryfilter import RetryFilter
 
 WIRE_US: Final = 60
@@ -35,39 +35,11 @@ ANSWER_TIMEOUT_US: Final = 120_000_000
 _NOWHERE: Final = Context()
 
 
-class NodeTransport(asyncio.Transport):
-    """The asyncio transport of a simulated node's client connection. Writes reach the client's `Link` after a delay."""
+class NodeTransport(ServerTransport):
+    """The node's end of a `Link`."""
 
     def __init__(self, link: Link) -> None:
-        super().__init__()
-        self._link = link
-        self._closing = False
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        self._link.arrive(bytes(data))
-
-    def is_closing(self) -> bool:
-        return self._closing
-
-    def close(self) -> None:
-        if not self._closing:
-            self._closing = True
-            self._link.arrive(b"")
-
-    def abort(self) -> None:
-        self.close()
-
-    def pause_reading(self) -> None:
-        """Do nothing, because a program that waits for a response sends nothing."""
-
-    def resume_reading(self) -> None:
-        """Do nothing, because `pause_reading` never pauses anything."""
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Do nothing, because the link accepts all data at once."""
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return ("127.0.0.1", 0) if name == "peername" else default
+        super().__init__(link.arrive)
 
 
 class Link:

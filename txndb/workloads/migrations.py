@@ -60,7 +60,7 @@ class Migrations:
     model = "set"
 
     def __init__(self, rng: Random) -> None:
-        self._migration_share = rng.choice((0.0, 0.1, 0.2))
+        self.migration_share = rng.choice((0.0, 0.1, 0.2))
         self._added = 0
         self._problems: list[str] = []
 
@@ -75,9 +75,9 @@ class Migrations:
     async def operate(self, client: SqlClient) -> None:
         await meet(client, 0.3)
         draw = client.rng.random()
-        if draw < self._migration_share / 2:
+        if draw < self.migration_share / 2:
             await _maintain(client, _REPLACE_COLUMN)
-        elif draw < self._migration_share:
+        elif draw < self.migration_share:
             await self._replace_foreign_key(client)
         elif draw < 0.45:
             await _maintain(client, [client.rng.choice(_ARCHIVE)])

@@ -30,7 +30,7 @@ class Readers(Bank):
 
     def __init__(self, rng: Random) -> None:
         super().__init__(rng)
-        self._rewrite_share = rng.choice((0.0, 0.05, 0.1))
+        self.rewrite_share = rng.choice((0.0, 0.05, 0.1))
         self._problems: list[str] = []
 
     async def set_up(self, client: SqlClient) -> None:
@@ -40,7 +40,7 @@ class Readers(Bank):
 
     async def operate(self, client: SqlClient) -> None:
         draw = client.rng.random()
-        if draw < self._rewrite_share:
+        if draw < self.rewrite_share:
             await client.operation(
                 "rewrite", None, None, lambda: client.transaction(lambda: _rewrite(client))
             )

@@ -27,6 +27,13 @@ _SETTINGS = (
 _REBUILDS = ("ALTER TABLE {} ALTER v TYPE text USING v || ''", "REINDEX TABLE {}")
 
 
+async def use_postgres18(client: SqlClient) -> None:
+    """Put all later sessions of the client's role into the mode postgres18."""
+    for setting in _SETTINGS:
+        await client.single(f"ALTER ROLE CURRENT_USER SET {setting}")
+    await client.leave()
+
+
 class Snapshots(Append):
     """The snapshots workload."""
 
@@ -42,9 +49,7 @@ class Snapshots(Append):
     async def set_up(self, client: SqlClient) -> None:
         await super().set_up(client)
         await self._late_reads.set_up(client)
-        for setting in _SETTINGS:
-            await client.single(f"ALTER ROLE CURRENT_USER SET {setting}")
-        await client.leave()
+        await use_postgres18(client)
 
     async def operate(self, client: SqlClient) -> None:
         if self._late_reads.needs_migration:

@@ -172,6 +172,8 @@ class Machinery(msgspec.Struct, frozen=True):
     sockets: Sockets = msgspec.field(default_factory=Sockets)
     added: list[int] = msgspec.field(default_factory=list)
     """Machines that were added during the run."""
+    real_periods: bool = False
+    """Whether the nodes keep old versions and collect garbage as in production."""
 
     @property
     def loop(self) -> VirtualLoop:
@@ -249,6 +251,7 @@ class SimEnvironment:
 
     def event(self, message: str) -> None:
         self.host.note(message)
+        self.host.shared.trace.situations.add_log_line(message)
 
     def fatal(self, error: BaseException) -> None:
         if self.incarnation is self.host.incarnation:

@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import gc
+import logging
 import sys
 import warnings
 import weakref
@@ -310,6 +311,8 @@ class VirtualLoop(base_events.BaseEventLoop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]
         hook = sys.unraisablehook
         sys.unraisablehook = _ignore_unraisable
+        disabled_level = logging.root.manager.disable
+        logging.disable()
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")
@@ -318,10 +321,13 @@ class VirtualLoop(base_events.BaseEventLoop):
                 self.graveyard.clear()
                 self.graveyard_of.clear()
                 while unfinished:
-                    _Closer(unfinished.pop().get_coro())
+                    coroutine = unfinished.pop().get_coro()
+                    for _ in range(_CLOSINGS):
+                        _Closer(coroutine)
                 gc.collect(0)
         finally:
             sys.unraisablehook = hook
+            logging.disable(disabled_level)
         self._closed = True
 
     def _drive(self, until_us: int | None) -> bool:
@@ -395,6 +401,8 @@ class VirtualLoop(base_events.BaseEventLoop):
 
 
 _TASK: Final = "task"
+_CLOSINGS: Final = 4
+"""A coroutine that handles the errors of its own cleanup survives being closed, and waits again."""
 
 
 def _ceil_us(seconds: float) -> int:

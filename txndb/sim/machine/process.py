@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +22,7 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.resources.limits import GC_EVERY_US, NodeLimits
+from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.publisher import PublisherConnection
@@ -88,6 +89,13 @@ class NodeCore:
         session: SqlSession = await self.node.new_session(user, database, {})
         return session
 
+    @cached_property
+    def pg_server(self) -> PgServer:
+        """The node's wire server, which listens on no socket."""
+        server = PgServer(self.node.new_session, process_ids=self.node.sql.services.new_process_id)
+        server.quorum_error = self.node.health.quorum_error
+        return server
+
     async def drain(self) -> None:
         await self.node.drain()
 
@@ -119,6 +127,19 @@ class NodeCore:
                     await node.sender.send(cut, api.SplitAt(cut, right_id), node.sender.deadline_us())
                     return
                 await looks.wait()
+
+    def counters(self) -> dict[str, float]:
+        """Return the metrics that can be read from outside the process. Reading the others may start tasks."""
+        node = self.node
+        return {
+            "txndb_leases_lost_total": node.store.resources.leases_lost,
+            "txndb_nearby_reads_total": node.follower_reads.served_count,
+            **node.placement.metrics(),
+            **node.scheduler.metrics(),
+            **node.sql.services.statements.metrics(),
+            **node.sql.services.jobs.metrics(),
+            **node.memory.metrics(),
+        }
 
     def handed(self) -> dict[int, int]:
         return {
@@ -193,6 +214,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     that garbage collection races with the workload.
     """
     shared = env.host.shared
+    real_periods |= shared.real_periods
     new_replica: Callable[..., Replica] = Replica
     if shared.promises is not None:
         kind = partial(PagingReplica, shared.page_rows) if shared.page_rows else WatchedReplica

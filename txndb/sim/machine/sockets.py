@@ -1,4 +1,4 @@
-"""Simulated TCP connections from a node to another node's SQL port, as subscriptions make them.
+"""Simulated TCP connections to a node's SQL port, such as subscriptions make from other nodes.
 
 Data arrives in order, with the delays of the network between the two machines, and waits while their link is blocked.
 When either process ends, the data in flight is lost and the other side sees the end of the stream.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from txndb.sim.machine.loop import Incarnation
 from txndb.sim.machine.network import Network
@@ -120,3 +120,38 @@ class Sockets:
         socket = SimSocket(self, network, client, listener)
         self.open[socket] = None
         return socket
+
+
+class ServerTransport(asyncio.Transport):
+    """The asyncio transport of a simulated node's client connection. `deliver` gets its data, and b"" at its end."""
+
+    def __init__(self, deliver: Callable[[bytes], None]) -> None:
+        super().__init__()
+        self._deliver = deliver
+        self._closing = False
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self._deliver(bytes(data))
+
+    def is_closing(self) -> bool:
+        return self._closing
+
+    def close(self) -> None:
+        if not self._closing:
+            self._closing = True
+            self._deliver(b"")
+
+    def abort(self) -> None:
+        self.close()
+
+    def pause_reading(self) -> None:
+        """Do nothing, because a program that waits for a response sends nothing."""
+
+    def resume_reading(self) -> None:
+        """Do nothing, because `pause_reading` never pauses anything."""
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing, because the client accepts all data at once."""
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return ("127.0.0.1", 0) if name == "peername" else default

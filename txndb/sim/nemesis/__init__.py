@@ -1,7 +1,7 @@
 """The nemesis, which injects the faults that the seed chooses into the simulated cluster, and later undoes them.
 
 Each fault is a function that does its damage, waits, and repairs it. Each runs as a separate task, so faults overlap.
-Each also has its own random generator, so leaving one fault out does not change the choices of the others. At the end,
+Each also has its own random generator, so leaving one fault out does not change the choices of the others.
 `heal` repairs everything except permanently lost machines.
 
 A fault reaches the machines and the network through a `Scene`. The faults are grouped by subject in the modules
@@ -31,7 +31,7 @@ FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
 
 
 class Nemesis:
-    """Injects the faults of a schedule into the simulated cluster, and repairs them at the end of the run."""
+    """Injects the faults of a schedule into the simulated cluster, and repairs them."""
 
     def __init__(self, scene: Scene, schedule: Schedule) -> None:
         self._scene = scene
@@ -42,10 +42,18 @@ class Nemesis:
         """Start faults when the schedule says so, until cancelled."""
         while True:
             fault = await self._schedule.next()
-            scene = self._scene.with_rng(self._schedule.rng_for(fault))
-            task = scene.loop.create_task(self._apply(fault.kind, scene))
-            self._running[task] = fault.kind
-            task.add_done_callback(self._ended)
+            self.begin(fault.kind, self._scene.with_rng(self._schedule.rng_for(fault)))
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a fault is waiting for its repair."""
+        return bool(self._running)
+
+    def begin(self, kind: str, scene: Scene) -> None:
+        """Start one fault."""
+        task = scene.loop.create_task(self._apply(kind, scene))
+        self._running[task] = kind
+        task.add_done_callback(self._ended)
 
     async def heal(self) -> None:
         """End all faults: repair links, correct clocks, and restart processes."""

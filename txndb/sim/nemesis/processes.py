@@ -13,6 +13,8 @@ from txndb.sim.nemesis.scene import Scene
 
 _LOOK_S: Final = 0.005
 _LOOKS_MAX: Final = 600
+_INTERRUPTED_STARTS: Final = 4
+_START_OPERATIONS: Final = 20
 _INSTALL_US: Final = 10_000_000
 """How long the `power_in_install` fault waits for some node to receive a Raft snapshot."""
 _INSTALL_OPERATIONS: Final = 4
@@ -121,6 +123,18 @@ async def power_in_io(scene: Scene) -> None:
         await _power_lost_within(scene, host, 1)
     else:
         await _power_lost_within(scene, scene.any_host(), 30)
+
+
+async def power_in_start(scene: Scene) -> None:
+    """Restart a node several times, and cut its power during or just after each recovery (rule P6)."""
+    host = scene.any_host()
+    for _ in range(_INTERRUPTED_STARTS):
+        host.kill()
+        host.disk.crash_at_operation = host.disk.operations + 1 + scene.rng.randrange(_START_OPERATIONS)
+        scene.start(host)
+        await scene.wait(50_000)
+    host.power_off()
+    scene.start(host)
 
 
 async def _power_lost_within(
@@ -265,6 +279,7 @@ FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "blackout": blackout,
     "region_down": region_down,
     "power_in_io": power_in_io,
+    "power_in_start": power_in_start,
     "power_torn": power_torn,
     "power_in_install": power_in_install,
     "lose": lose,

@@ -202,6 +202,10 @@ class JobActor:
                 status = row[4]
                 code = row[11]
                 runs = row[13]
+            elif job.kind == "backup" and job.told == "succeeded" and self._trace.counts["fault_full"]:
+                # A full disk makes BACKUP run without a job. Its result is still compared.
+                status = job.told
+                self._trace.counts["job_backup_unrecorded"] += 1
             self._trace.counts[f"job_{job.kind}_{status}"] += 1
             self._trace.counts[f"job_{job.kind}_adopted"] += runs > 1
             is_excused = code in _EXCUSED or (status == "canceled" and job.may_be_canceled)

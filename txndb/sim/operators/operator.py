@@ -37,6 +37,7 @@ from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.references import ReferenceActor
+from txndb.sim.operators.scheduled_backups import ScheduledBackups
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.operators.sharding import Sharder
@@ -106,6 +107,7 @@ class Operator:
         self._race = SchemaRace(hosts, trace, problem)
         self._backups = BackupActor(hosts, trace, problem)
         self._jobs = JobActor(hosts, trace, problem)
+        self._scheduled = ScheduledBackups(hosts, trace)
         self._past = PastReader(client, PAST_CLIENT, trace, problem)
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._actions: dict[str, Callable[[Random], Awaitable[None]]] = {
@@ -135,12 +137,14 @@ class Operator:
             await self._feed.set_up(client)
         if JOB in self._options.database_kinds:
             await self._jobs.set_up()
+        if self._options.schedules_backups:
+            await self._scheduled.set_up(client)
         if self._late is not None:
             await self._late.set_up(client)
         if self._stream is not None:
             await self._stream.set_up(client)
         if self._options.subscribes:
-            await self._subscriber.set_up()
+            await self._subscriber.set_up(copies_under_faults=self._options.copies_under_faults)
         if TEMPLATE in self._options.database_kinds:
             await self._templates.set_up(client)
         if COLOCATE in self._options.database_kinds:
@@ -197,6 +201,8 @@ class Operator:
             problems += await self._schema.check(client)
         if REFERENCE in self._options.database_kinds:
             problems += await self._references.check(client)
+        if self._options.schedules_backups:
+            problems += await self._scheduled.check()
         return problems
 
     async def _act(self, kind: str, rng: Random) -> None:

@@ -103,7 +103,8 @@ class Subscriber:
         self._rng.shuffle(names)
         return f"CONNECTION 'host={','.join(names)} dbname={_SOURCE} user=root connect_timeout=2'"
 
-    async def set_up(self) -> None:
+    async def set_up(self, *, copies_under_faults: bool = False) -> None:
+        self._copies_under_faults |= copies_under_faults
         self._sockets.rewrite = _omit_large_values
         await self._run("defaultdb", f"CREATE DATABASE {_SOURCE}", f"CREATE DATABASE {_COPY}")
         fill = f"INSERT INTO accounts SELECT generate_series(1, {ACCOUNTS}), 0, 0, '{_LARGE}'"
