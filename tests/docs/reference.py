@@ -396,17 +396,15 @@ def canaries():
         (
             canary.rule + "".join(f" (with {rule})" for rule in canary.besides),
             f"{canary.broken[0].upper()}{canary.broken[1:]}.",
-            ", ".join(map(code, canary.workloads)) or "any",
+            canary.caught_by or f"[golden script](../../tests/golden/{canary.script}.txt)",
         )
         for canary in CANARIES
     ]
     return page(
         "Canaries",
-        """Each [canary](testing.md#canaries) disables one [rule](../architecture/rules.md). The search for it runs only
-        seeds that have one of the listed [workloads](workloads-and-checkers.md#workloads) or
-        [actions](../architecture/simulator.md). [`CANARIES`](../../txndb/sim/canaries.py) also has the faults that
-        it needs.""",
-        table(("Canary", "The bug", "Workloads or actions"), rows),
+        """Each [canary](testing.md#canaries) disables one [rule](../architecture/rules.md).
+        [`CANARIES`](../../txndb/sim/canaries/catalog.py) also has the scene in which it is run.""",
+        table(("Canary", "The bug", "Caught by"), rows),
     )
 
 

@@ -10,8 +10,10 @@ from pathlib import Path
 import click
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 import txndb
+from tests.support.ranges.canaries import canaries_of
 from txndb.sim.broken import BROKEN
 from txndb.sim.canaries import (
     CANARIES,
@@ -35,7 +37,7 @@ def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> 
 
 
 def test_phrases_used_to_classify_violations_still_occur_in_the_source_code() -> None:
-    paths = [path for path in Path(txndb.__file__).parent.rglob("*.py") if path.name != "canaries.py"]
+    paths = [path for path in Path(txndb.__file__).parent.rglob("*.py") if path.parent.name != "canaries"]
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     assert [phrase for phrase, _ in CHECK_MESSAGES if phrase not in source] == []
 
@@ -112,14 +114,33 @@ def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None
 @pytest.mark.slow
 def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
-    done = CliRunner().invoke(main, asked)
+    done = CliRunner().invoke(main, [*asked, "--seconds", "1"])
     assert done.exit_code == 0
     assert "| checker of unique-ids |" in done.stdout
 
 
-@pytest.mark.slow
-def test_untruncated_raft_log_of_an_idle_range_is_detected() -> None:
-    request = Request()
-    seeds = [seed for seed in range(19, 100) if request.options(seed).raft.log_bytes_max < 100_000]
-    results = list(hunt(Canary("P8", "broken"), request, seeds, catches=1))
-    assert results[-1].by == "size of the Raft log"
+@pytest.mark.parametrize("canary", [one for one in CANARIES if one.scene], ids=lambda canary: canary.rule)
+def test_canary_is_caught_in_its_scene_by_the_check_that_it_names(canary):
+    results = list(hunt(canary, Request(), range(1, 21), catches=1))
+    assert results[-1].by == canary.caught_by, [result.violation[:300] for result in results]
+
+
+def test_every_canary_names_either_a_check_or_a_script_that_must_fail():
+    for canary in CANARIES:
+        if canary.scene:
+            assert canary.caught_by not in ("", "exception", "assertion", "invariant"), canary.rule
+        else:
+            assert canary.rule in canaries_of(Path(__file__).parents[1] / "golden" / f"{canary.script}.txt")
+
+
+@pytest.mark.parametrize("options", [[], ["--workload", "bank"]], ids=["scene", "ordinary seed"])
+def test_patch_that_no_longer_fits_the_code_is_not_caught(monkeypatch, options):
+    monkeypatch.setitem(BROKEN, "T3", [BROKEN["T3"][0]._replace(value=lambda: None)])
+    done = CliRunner().invoke(main, ["--rule", "T3", "--seeds-max", "1", *options])
+    assert done.exit_code == 1 and "not caught" in done.stdout
+
+
+def test_failure_of_another_check_does_not_count():
+    canary = next(one for one in CANARIES if one.rule == "T3")
+    (result,) = hunt(replace(canary, caught_by="checker of bank"), Request(), [1], catches=1)
+    assert "promises: " in result.violation and not result.by

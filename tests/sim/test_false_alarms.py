@@ -1,0 +1,38 @@
+"""The simulator does not blame the database for behavior that its own faults are meant to cause."""
+
+from __future__ import annotations
+
+from txndb.errors import DiskFullError
+from txndb.sim.canaries.scenes import JOBS, OVERLOADED
+from txndb.sim.machine.process import node_parts
+from txndb.sim.world import World
+from txndb.sql.workers import backup_job
+
+
+def test_backup_that_a_full_disk_leaves_without_a_job_is_restored_and_accepted(monkeypatch):
+    submit = backup_job.submit
+    world = World(JOBS.but("full", fault_lasts_us=1_000, seconds=20.0).options(1), node_parts())
+
+    async def refuse_the_record(*arguments, **options):
+        if world.phase == "safety":
+            raise DiskFullError("the disk is full")
+        return await submit(*arguments, **options)
+
+    monkeypatch.setattr(backup_job, "submit", refuse_the_record)
+    report = world.run()
+    assert report.ok, report.violation
+    assert "a backup ran without a job" in report.situations
+
+
+def test_injected_queue_limit_does_not_apply_to_the_final_checks():
+    world = World(OVERLOADED.but(seconds=0.2).options(1), node_parts())
+    read_all = world.workload.read_all
+    limits = []
+
+    async def note_limit(client):
+        await read_all(client)
+        limits.append(client._connection._session.context.flow.tenant.queue_length_max)
+
+    world.workload.read_all = note_limit
+    assert world.run().ok
+    assert limits[0] > 2
