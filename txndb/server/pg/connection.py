@@ -284,9 +284,8 @@ class PgConnection:
                     self._portals.clear()
                     self._recent_statements.clear()
                     await self._session.close()
-            except (
-                TxndbError
-            ) as error:  # the rollback found no quorum; its locks expire with the gateway's entry
+            except TxndbError as error:
+                # The rollback found no quorum. Its locks expire with the gateway's entry.
                 log.warning("connection %d: rollback on disconnect failed: %s", self.process_id, error)
             finally:
                 if self.process_id:
@@ -328,7 +327,6 @@ class PgConnection:
         self._out.append(error_response(error))
 
     async def _run_message_loop(self) -> None:
-        handlers = _HANDLERS
         stream = self.stream
         out = self._out
         queue = stream.queue
@@ -385,7 +383,7 @@ class PgConnection:
                     return
                 self._request_pending = self._request_pending or kind not in _NO_RESPONSE
                 try:
-                    pending = handlers[kind](self, message)
+                    pending = _HANDLERS[kind](self, message)
                     if pending is not None:
                         await pending
                 except GoneError:
