@@ -82,7 +82,7 @@ release-check: $(STAMP)
 	$(PYTEST) -m 'breadth and not fuzz' $(PYTEST_ARGS)
 	$(PYTEST) -m 'recorded and not live_postgres' --postgres=check $(PYTEST_ARGS)
 	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
-	$(MAKE) sim SIM_ARGS="--seeds 31-100 --jobs 2"
+	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
 
 # The exit status 5 means that there was no test to measure.
 durations: $(STAMP)

@@ -30,6 +30,10 @@ from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
 
+IN_GATE = """T2 T4 S1 G1 G8 G15 append-unchecked stale-lease ack-before-persist L1 L2 P1 P4 P6 P8 D6 M3 M4 X8 K8 K11
+    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4""".split()
+"""The gate runs these canaries and the cheapest ones, and `make release-check` runs the others."""
+
 
 def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
@@ -47,7 +51,6 @@ def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:
     assert [variant for variant in variants if variant.get() is variant.value] == []
 
 
-@pytest.mark.slow
 def test_production_code_does_not_mention_canaries() -> None:
     root = Path(txndb.__file__).parent
     product = [
@@ -111,7 +114,6 @@ def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None
     assert True in racing and False in racing
 
 
-@pytest.mark.slow
 def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
     done = CliRunner().invoke(main, [*asked, "--seconds", "1"])
@@ -119,7 +121,14 @@ def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     assert "| checker of unique-ids |" in done.stdout
 
 
-@pytest.mark.parametrize("canary", [one for one in CANARIES if one.scene], ids=lambda canary: canary.rule)
+@pytest.mark.parametrize(
+    "canary",
+    [
+        pytest.param(one, id=one.rule, marks=[pytest.mark.gate] * (one.rule in IN_GATE))
+        for one in CANARIES
+        if one.scene
+    ],
+)
 def test_canary_is_caught_in_its_scene_by_the_check_that_it_names(canary):
     results = list(hunt(canary, Request(), range(1, 21), catches=1))
     assert results[-1].by == canary.caught_by, [result.violation[:300] for result in results]

@@ -52,7 +52,6 @@ def test_statements_between_begin_and_commit_form_one_transaction(seed: int) -> 
     run_async(run())
 
 
-@pytest.mark.slow
 def test_slow_reader_fetches_a_consistent_result_in_parts() -> None:
     async def run(seed: int) -> list[str]:
         session, other = await _two_sessions()
@@ -121,7 +120,6 @@ def _violation(workload: str, seed: int = 1) -> str:
     )
 
 
-@pytest.mark.slow
 def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -133,7 +131,6 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     assert "LookError: a portal over SELECT" in _violation("append", seed=31)
 
 
-@pytest.mark.slow
 def test_simulator_detects_a_statement_batch_that_is_not_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from txndb.errors import DiskFullError
-from txndb.sim.canaries.scenes import JOBS, OVERLOADED
-from txndb.sim.machine.process import node_parts
+from txndb.sim.canaries.scenes import JOBS, OVERLOADED, Scene
+from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.world import World
 from txndb.sql.workers import backup_job
 
@@ -36,3 +38,18 @@ def test_injected_queue_limit_does_not_apply_to_the_final_checks():
     world.workload.read_all = note_limit
     assert world.run().ok
     assert limits[0] > 2
+
+
+def test_final_check_may_take_longer_than_the_run_keeps_versions():
+    world = World(Scene("bank", seconds=0.3).options(1), node_parts())
+
+    async def read_slowly(client):
+        async def body():
+            for _ in range(2):
+                await client.statement("SELECT count(*) FROM accounts")
+                await asyncio.sleep(2 * SHORT_VERSIONS_US / 1e6)
+
+        await client.transaction(body, "BEGIN READ ONLY")
+
+    world.workload.read_all = read_slowly
+    assert world.run().violation == ""

@@ -18,7 +18,6 @@ from txndb.sim.options import RACE_LEASE_US
 from txndb.sim.trace import Trace
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "canaries", [(), ("D1",), ("M8-catalog",)], ids=lambda rules: "".join(rules) or "sound"
 )

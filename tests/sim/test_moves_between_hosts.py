@@ -11,8 +11,6 @@ from txndb.sim.options import ELSEWHERE_US, MOVED, Fault
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 
-pytestmark = pytest.mark.slow
-
 
 def _run() -> tuple[World, str]:
     """Simulate three nodes on one host, and move node 1, which has no `--join` addresses, to another host.

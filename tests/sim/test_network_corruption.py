@@ -154,7 +154,6 @@ def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
     raise AssertionError("the replicas did not reach the same applied index")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("which", range(4), ids=["header", "chunk", "end", "answer"])
 def test_snapshot_damaged_in_transit_is_rejected_and_resent(
     monkeypatch: pytest.MonkeyPatch, which: int
@@ -180,7 +179,6 @@ def test_snapshot_damaged_in_transit_is_rejected_and_resent(
     assert _same_state(world, leader, away)
 
 
-@pytest.mark.slow
 def test_damaged_snapshot_makes_replicas_diverge_without_frame_checksums(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

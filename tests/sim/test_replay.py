@@ -36,7 +36,6 @@ def _failure() -> tuple[WorldOptions, Report]:
     raise AssertionError("no seed fails")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 5, 11])
 def test_recorded_fault_schedule_reproduces_a_simulation_exactly(seed: int) -> None:
     options = msgspec.structs.replace(_options(seed), database_kinds=("split", "transfer", "restart"))
@@ -47,7 +46,6 @@ def test_recorded_fault_schedule_reproduces_a_simulation_exactly(seed: int) -> N
     assert again.violation == report.violation
 
 
-@pytest.mark.slow
 def test_explicit_fault_schedule_limits_the_injected_faults() -> None:
     options, report = _failure()
     some = report.schedule[::2]
@@ -58,7 +56,6 @@ def test_explicit_fault_schedule_limits_the_injected_faults() -> None:
     assert none.faults == {}
 
 
-@pytest.mark.slow
 def test_failing_run_shrinks_to_a_smaller_one_with_the_same_violation() -> None:
     options, report = _failure()
     progress_lines: list[str] = []
@@ -79,7 +76,6 @@ def test_violation_signature_ignores_times_and_range_ids() -> None:
     assert first != signature("[rest, 12.100 s] timeout (60 s): no progress")
 
 
-@pytest.mark.slow
 def test_replay_file_reproduces_the_run(tmp_path: Path) -> None:
     options, report = _failure()
     path = replays.save(replay_of(options, report, TORN), tmp_path / "kept")
@@ -88,7 +84,6 @@ def test_replay_file_reproduces_the_run(tmp_path: Path) -> None:
     assert (again.violation, again.trace_hash) == (report.violation, loaded.trace_hash)
 
 
-@pytest.mark.slow
 def test_malformed_or_newer_replay_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "x.json"
     path.write_text('{"format": 1}')
@@ -101,7 +96,6 @@ def test_malformed_or_newer_replay_file_is_rejected(tmp_path: Path) -> None:
     assert CliRunner().invoke(command, ["--replay", str(path)]).exit_code == 1
 
 
-@pytest.mark.slow
 def test_sim_command_shrinks_saves_and_replays_failing_runs(tmp_path: Path) -> None:
     argv = ["--seeds", "1-2", "--seconds", "3", "--workload", "cycle", "--faults", "none", "--parts", TORN]
     result = CliRunner().invoke(command, [*argv, "--shrink", "--save", str(tmp_path)])
@@ -118,7 +112,6 @@ def test_sim_command_shrinks_saves_and_replays_failing_runs(tmp_path: Path) -> N
     assert "the code has changed" not in again.output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("last", ["c", "q"])
 def test_pdb_option_opens_the_debugger_at_the_violation(tmp_path: Path, last: str) -> None:
     options, report = _failure()
@@ -138,7 +131,6 @@ def test_pdb_option_opens_the_debugger_at_the_violation(tmp_path: Path, last: st
     assert "Traceback" not in done.stderr and done.returncode == 1
 
 
-@pytest.mark.slow
 def test_soak_command_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> None:
     argv = ["--minutes", "0.02", "--seconds", "1", "--jobs", "1", "--workload", "cycle"]
     argv += ["--save", str(tmp_path / "kept"), "--json", str(tmp_path / "report.json"), "--parts", TORN]
@@ -154,7 +146,6 @@ def test_soak_command_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> 
     assert f"{len(report['violations'])} violations" in result.output
 
 
-@pytest.mark.slow
 def test_soak_command_shrinks_only_the_first_run_with_each_kind_of_violation(tmp_path: Path) -> None:
     argv = ["--minutes", "0.05", "--seconds", "1", "--jobs", "1", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(soak.main, [*argv, "--save", str(tmp_path), "--parts", TORN])

@@ -53,7 +53,6 @@ def test_schema_change_is_rejected_if_another_commits_while_its_gateway_is_pause
     assert counts["race_refused"] >= 1, "at least one paused change must be rejected"
 
 
-@pytest.mark.slow
 def test_racing_schema_change_is_lost_without_the_version_check() -> None:
     setting = Setting("D2-version")
     setting.run()

@@ -33,7 +33,6 @@ def _check(request: Request, seed: int) -> None:
     assert report.operations["ok"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [101, 102])
 def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, parts=KV), seed)
@@ -50,13 +49,11 @@ def test_database_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=2.0), seed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [101, 102])
 def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
 
-@pytest.mark.slow
 def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsynchronized(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -72,7 +69,6 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
     assert refusals, "no join is refused with this seed any more"
 
 
-@pytest.mark.slow
 def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -100,7 +96,6 @@ def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_ar
     assert ("CREATE_REPLICATION_SLOT", SqlState.SNAPSHOT_TOO_OLD) in codes
 
 
-@pytest.mark.slow
 def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -121,7 +116,6 @@ def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_s
     assert report.faults["split"] > 0 and max(entry_counts) > 1
 
 
-@pytest.mark.slow
 def test_simulation_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):

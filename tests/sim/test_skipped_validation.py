@@ -9,8 +9,6 @@ import pytest
 from txndb.sim.run import Request, run_seed
 from txndb.sim.watchers.promises import WatchedReplica
 
-pytestmark = pytest.mark.slow
-
 Shape = dict[str, Any]
 COLLECTIONS = (list, dict, set)
 SUMMARIZED = (int, str, bytes, tuple, *COLLECTIONS)

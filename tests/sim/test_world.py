@@ -32,7 +32,6 @@ def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seco
     return World(options, toy_parts(bug)).run()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) -> None:
@@ -43,7 +42,6 @@ def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) 
     assert report.virtual_s > 6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "workload", "finding"),
     [
@@ -64,7 +62,6 @@ def test_bug_in_the_toy_database_is_detected(bug: str, workload: str, finding: s
     assert finding in seen[-1], seen
 
 
-@pytest.mark.slow
 def test_different_seeds_give_different_traces() -> None:
     assert len({_run(seed, seconds=1).trace_hash for seed in range(1, 5)}) == 4
 
@@ -102,7 +99,6 @@ def _command(*argv: str) -> Result:
     return CliRunner().invoke(command, [*argv, "--parts", TOY])
 
 
-@pytest.mark.slow
 def test_sim_command_prints_seed_and_options_first_and_exits_0() -> None:
     result = _command("--seed", "2", "--seconds", "1", "--workload", "cycle", "--nodes", "5")
     assert result.exit_code == 0, result.output
@@ -113,7 +109,6 @@ def test_sim_command_prints_seed_and_options_first_and_exits_0() -> None:
     assert "seed      2 ok" in lines[-1]
 
 
-@pytest.mark.slow
 def test_sim_command_prints_one_json_report_per_seed() -> None:
     result = _command("--seeds", "1-3", "--seconds", "1", "--json", "--faults", "net,clock")
     assert result.exit_code == 0, result.output
@@ -123,7 +118,6 @@ def test_sim_command_prints_one_json_report_per_seed() -> None:
         assert {"ok", "violation", "events", "virtual_s", "wall_s", "faults", "trace_hash"} <= set(report)
 
 
-@pytest.mark.slow
 def test_sim_command_exits_1_and_prints_a_replay_command_on_a_violation() -> None:
     argv = ["--seed", "1", "--seconds", "5", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(command, [*argv, "--parts", "tests.support.sim.toy_node:torn_parts"])

@@ -23,7 +23,6 @@ REQUIRED = (
 """A simulated seed under faults, and three real nodes that lose their leader."""
 COMPARED = "tests/sql/test_against_postgres.py"
 UNRECORDED_MAX = 100
-UNMEASURED_DIRECTORY = "tests/sim/"
 BUDGET_TOLERANCE = 1.02
 """New tests shift the shares of their modules' fixtures a little, until `make durations` runs again."""
 
@@ -86,9 +85,7 @@ def test_gate_runs_every_function_and_the_release_check_runs_the_other_cases(cas
 
 @pytest.mark.representative
 def test_few_tests_lack_a_recorded_cost(cases):
-    count = sum(
-        "unrecorded" in case.markers for case in cases if not case.key.module.startswith(UNMEASURED_DIRECTORY)
-    )
+    count = sum("unrecorded" in case.markers for case in cases)
     assert count <= UNRECORDED_MAX, "run `make durations`"
 
 

@@ -234,8 +234,8 @@ REGION_DELAY_US_MAX: Final = 50_000
 REGION_FAULTS: Final = {"crash": "region_down", "net": "region_cut"}
 REGION_FAULT_WEIGHT: Final = 3
 FAULT_INTERVALS_US: Final = (2_500_000, 5_000_000, 8_000_000)
-CALM_EVENTS_PER_S: Final = 15_000
-"""With so many for each second of faults, the calm intervals take about half of a run's processor time."""
+CALM_EVENTS_PER_S: Final = 20_000
+"""With so many for each second of faults, the calm intervals take about two thirds of a run's processor time."""
 WIRE_SHARE: Final = 0.85
 POSTGRES_18_SHARE: Final = 0.25
 REAL_PERIODS_SHARE: Final = 0.04

@@ -1,8 +1,8 @@
 """Sets the pace of a workload's clients.
 
 Operations cost processor time, so they are spent where they can find bugs. Clients normally pause between operations.
-In a *surge* they do not: one precedes each fault, so that it strikes running transactions, and one fills each calm
-interval.
+In a *surge* they do not: one precedes each fault, so that it strikes running transactions, more follow while it lasts,
+and one fills each calm interval. A client that had to retry pauses even then, or retries would take most of the time.
 """
 
 from __future__ import annotations
@@ -57,10 +57,11 @@ class Traffic:
     async def _work(self, client: Client) -> None:
         while not self._is_stopping:
             before = client.operations_ok
+            retries = client.retries
             await self._workload.operate(client)
             if client.operations_ok == before:
                 await asyncio.sleep(FAILURE_PAUSE_US / 1e6)
-            elif self._surge_left:
+            elif self._surge_left and client.retries == retries:
                 self._surge_left -= 1
                 continue
             if not self._is_stopping:

@@ -73,6 +73,7 @@ PROGRESS_US: Final = 60_000_000
 STOP_US: Final = 90_000_000
 QUIESCE_US: Final = 60_000_000
 STANDSTILL_US: Final = 1_200_000_000
+FAULT_SURGE_EVERY_US: Final = 300_000
 CALM_POLL_S: Final = 0.02
 LONG_FAULT_OPERATIONS: Final = 20
 """About so many operations are tried by each client during a fault of minutes."""
@@ -353,6 +354,9 @@ class World:
         self._enter("rest")
         await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._enter("verdict")
+        for host in self.hosts:
+            if isinstance(host.core, NodeCore):
+                host.core.keep_versions()  # The final checks may take longer than the run's short retention.
         await self._read_all()
         problems = await self._check_schema()
         await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
@@ -425,7 +429,11 @@ class World:
             self.network.options = options.network
             self._traffic.behave(options.client)
             self._fault_clock.start()
-            await self._fault_clock.sleep_until(min(start_us + starts_us.step, starts_us.stop))
+            end_us = min(start_us + starts_us.step, starts_us.stop)
+            for at_us in (*range(start_us, end_us, FAULT_SURGE_EVERY_US), end_us):
+                await self._fault_clock.sleep_until(at_us)
+                if self.nemesis.is_active:
+                    self._traffic.surge()
             self._fault_clock.stop()
         actors, self._tasks = self._tasks, []
         for task in actors:
@@ -462,8 +470,8 @@ class World:
         intervals = len(self._fault_intervals) + 1
         wanted = max(self.trace.counts["ok"] + 1, self.options.operations * number // intervals)
         until_event = self.loop.callbacks_run + self.options.calm_events // intervals
+        self._traffic.surge(sys.maxsize)
         while self.trace.counts["ok"] < wanted or self.loop.callbacks_run < until_event:
-            self._traffic.surge(sys.maxsize)
             await asyncio.sleep(CALM_POLL_S)
             if self.loop.now_us > self._progress_us + PROGRESS_US:
                 raise ViolationError(f"timeout ({PROGRESS_US / 1e6:.0f} s): no operation succeeded")

@@ -76,6 +76,7 @@ class RecordingClient(ABC):
         self.process = number
         self.rng = rng
         self.operations_ok = 0
+        self.retries = 0
         self._history = history
         self._count = count
         self._clients = clients
@@ -141,6 +142,7 @@ class RecordingClient(ABC):
             except (RetryError, OverloadedError) as error:
                 self._commit_sent = False
                 self._count("retry" if isinstance(error, RetryError) else "overloaded")
+                self.retries += 1
                 if connection.in_transaction:
                     await connection.execute("ROLLBACK")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))

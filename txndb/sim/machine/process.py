@@ -21,7 +21,7 @@ from txndb.raft.types import Role
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
-from txndb.resources.limits import GC_EVERY_US, NodeLimits
+from txndb.resources.limits import GC_EVERY_US, GC_TTL_US, NodeLimits
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
@@ -127,6 +127,10 @@ class NodeCore:
                     await node.sender.send(cut, api.SplitAt(cut, right_id), node.sender.deadline_us())
                     return
                 await looks.wait()
+
+    def keep_versions(self) -> None:
+        """Keep old versions for as long as production does, from now on."""
+        msgspec.structs.force_setattr(self.node.limits, "versions_us", GC_TTL_US)
 
     def counters(self) -> dict[str, float]:
         """Return the metrics that can be read from outside the process. Reading the others may start tasks."""

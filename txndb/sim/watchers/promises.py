@@ -185,6 +185,11 @@ class Promises:
             )
 
 
+_READ_ANSWERS: Final = (api.Values, api.Rows, api.Ok, api.AppliedIndex, api.Changes)
+_TIMESTAMPED_READS: Final = (api.SnapshotGet, api.SnapshotScan, api.Validate, api.ReadIndex, api.ReadChanges)
+_FIXING_COMMANDS: Final = (OnePhaseCommand, PrepareCommand, DecideCommand, IngestCommand, FixBoundCommand)
+
+
 class WatchedOutbox(list[Output]):
     """An outbox that reports each output as it is added."""
 
@@ -278,9 +283,8 @@ class WatchedReplica(Replica):
         index = super().propose(command)
         self._promises.parallel.on_proposal(self._name, command)
         holder = self.leaseholder
-        fixing = OnePhaseCommand | PrepareCommand | DecideCommand | IngestCommand | FixBoundCommand
         staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # its bound is set later
-        if holder is not None and isinstance(command, fixing) and not staged:
+        if holder is not None and isinstance(command, _FIXING_COMMANDS) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
             # The gateway chooses the timestamp of a decision, and of ingested versions that are not yet readable.
@@ -295,12 +299,8 @@ class WatchedReplica(Replica):
         self._promises.parallel.on_request(sender, request)
         response = super().handle(request, handle)
         self._on_response(response)
-        if holder is not None and isinstance(
-            response, api.Values | api.Rows | api.Ok | api.AppliedIndex | api.Changes
-        ):
-            if isinstance(
-                request, api.SnapshotGet | api.SnapshotScan | api.Validate | api.ReadIndex | api.ReadChanges
-            ):
+        if holder is not None and isinstance(response, _READ_ANSWERS):
+            if isinstance(request, _TIMESTAMPED_READS):
                 self._promises.on_read(self._name, holder, request.at)
             if isinstance(request, api.Scan | api.SnapshotScan):
                 self._promises.on_scan(self._name, holder.state, request)

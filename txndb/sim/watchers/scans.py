@@ -23,10 +23,10 @@ VERSIONS_MAX: Final = 200
 
 def judge_scan(state: RangeState, request: api.Scan | api.SnapshotScan) -> Iterator[str]:
     """Yield a finding for each timestamp at which a scan of the request's span differs from the stored versions."""
-    pairs = islice(state.engine.iterate(*data_span(request.start, request.end)), VERSIONS_MAX + 1)
-    versions = [(*decode_data_key(key), stored) for key, stored in pairs]
-    if not 0 < len(versions) <= VERSIONS_MAX:
+    pairs = list(islice(state.engine.iterate(*data_span(request.start, request.end)), VERSIONS_MAX + 1))
+    if not 0 < len(pairs) <= VERSIONS_MAX:
         return
+    versions = [(*decode_data_key(key), stored) for key, stored in pairs]
     timestamps: list[int] = [request.at if isinstance(request, api.SnapshotScan) else TIMESTAMP_MAX]
     if deleted_ts := max((ts for _, ts, stored in versions if not stored), default=0):
         timestamps.append(deleted_ts - 1)
