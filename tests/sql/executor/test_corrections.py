@@ -146,6 +146,7 @@ def test_signed_tid_stays_invalid_where_an_older_index_may_hold_the_result():
         ("'037777777777'", "oid", "0A000"),
         ("'0x' || repeat('0', 600) || '1'", "oid", "54000"),
         ("'0x1p3' || repeat(' ', 600)", "float8", "54000"),
+        ("rpad('2000-01-01 10:00 MET DST', 600)", "timestamptz", "54000"),
         ("'$.time(12345678901)'", "jsonpath", "54000"),
         ("'$.**{2000000000}'", "jsonpath", "54000"),
     ],
@@ -173,3 +174,15 @@ def test_ddl_on_a_referenced_partition_does_not_lose_a_deferred_check(ddl):
         return await outcome(session, f"BEGIN; DELETE FROM p; {ddl}; COMMIT")
 
     assert run_async(scenario()).error == ("55006" if "DETACH" in ddl else "23503")
+
+
+@pytest.mark.parametrize(
+    ("text", "type_name"),
+    [("unspecified", "interval"), ("n/a!", "interval"), ("2026-13-45 10:00 GMT+1", "date"), ("00x1", "oid")],
+)
+def test_padded_invalid_input_stays_invalid(text, type_name):
+    async def scenario():
+        session = await Database().session()
+        return await rows(session, f"SELECT pg_input_is_valid(rpad('{text}', 600), '{type_name}')")
+
+    assert run_async(scenario()) == [(False,)]

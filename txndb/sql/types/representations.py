@@ -151,7 +151,7 @@ def _special_float(
 ) -> float:
     word = as_keyword(text)
     if not _FLOAT_SPECIAL.fullmatch(word):
-        if (usual := spellings.respelled(text, ctx, spellings.usual_float)) != text:
+        if (usual := spellings.respelled(text, ctx, spellings.usual_float, parse)) != text:
             return parse(usual, ctx)
         invalid_syntax(type_name, text)
     return float("nan" if "nan" in word else word)  # NaN has no sign

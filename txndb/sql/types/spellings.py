@@ -24,27 +24,34 @@ T = TypeVar("T")
 RESPELLED_CHARACTERS_MAX: Final = 512
 _HEXADECIMAL_FLOAT: Final = re.compile(r"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
 _RUN: Final = re.compile(r"\s++|0++|.", re.ASCII)
+_RUN_CHARACTERS_MAX: Final = 8
+"""Blanks or zeros in a row count as padding beyond this length."""
 _KEYWORD_CHARACTERS_MAX: Final = 10
 """PostgreSQL compares only so many characters of a unit's name."""
 
 
-def respelled(text: str, ctx: EvalContext, respell: Callable[[str], str]) -> str:
+def respelled(
+    text: str, ctx: EvalContext, respell: Callable[[str], str], parse: Callable[[str, EvalContext], T]
+) -> str:
     """Return the usual spelling of a text that its parser has rejected, or else the text itself.
 
-    Raise 54000 for a rare spelling that is padded beyond the limit, because it may well be valid.
+    Raise 54000 for a rare spelling that is padded beyond the limit, if it is valid with less padding.
     """
     if len(text) <= RESPELLED_CHARACTERS_MAX:
         return text if ctx.semantics.keeps_older_input else respell(text)
     runs = islice(_RUN.finditer(text), RESPELLED_CHARACTERS_MAX + 1)
-    unpadded = "".join(text[run.start()] for run in runs)
-    if (
-        len(unpadded) <= RESPELLED_CHARACTERS_MAX
-        and not ctx.semantics.is_stored
-        and respell(unpadded) != unpadded
-    ):
-        message = f'a value that is spelled like "{unpadded}" can have at most {RESPELLED_CHARACTERS_MAX} characters'
-        raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, message)
-    return text
+    unpadded = "".join(text[run.start() : min(run.end(), run.start() + _RUN_CHARACTERS_MAX)] for run in runs)
+    if len(unpadded) > RESPELLED_CHARACTERS_MAX or ctx.semantics.is_stored:
+        return text
+    if (usual := respell(unpadded)) == unpadded:
+        return text
+    try:
+        parse(usual, ctx)
+    except SqlError:
+        return text
+    shown = " ".join(unpadded.split())
+    message = f'a value that is spelled like "{shown}" can have at most {RESPELLED_CHARACTERS_MAX} characters'
+    raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, message)
 
 
 def with_rare_spellings(
@@ -56,7 +63,7 @@ def with_rare_spellings(
         try:
             return parse(text, ctx)
         except SqlError:
-            if (usual := respelled(text, ctx, respell)) != text:
+            if (usual := respelled(text, ctx, respell, parse)) != text:
                 with suppress(SqlError):  # The first error quotes the text as it was written.
                     return parse(usual, ctx)
             raise
