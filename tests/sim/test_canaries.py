@@ -31,7 +31,7 @@ from txndb.sim.run import Request
 from txndb.sim.world import Report
 
 IN_GATE = """T2 T4 S1 G1 G8 G15 append-unchecked stale-lease ack-before-persist L1 L2 P1 P4 P6 P8 D6 M3 M4 X8 K8 K11
-    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4""".split()
+    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4"""
 """The gate runs these canaries and the cheapest ones, and `make release-check` runs the others."""
 
 
@@ -93,6 +93,7 @@ def test_uncaught_canary_is_reported_as_not_caught() -> None:
             "invariant of the catalog leases",
         ),
         ("[verdict, 9.0 s] race: column t.raced_1_early was …, but is missing", "columns of racing DDL"),
+        ("[safety, 2.0 s] n1 raised ValueError: no leases: …", "exception"),
         ("[verdict, 9.0 s] total is 99", "checker of bank"),
     ],
 )
@@ -124,7 +125,7 @@ def test_checker_of_the_selected_workload_catches_the_canary() -> None:
 @pytest.mark.parametrize(
     "canary",
     [
-        pytest.param(one, id=one.rule, marks=[pytest.mark.gate] * (one.rule in IN_GATE))
+        pytest.param(one, id=one.rule, marks=[pytest.mark.gate] * (one.rule in IN_GATE.split()))
         for one in CANARIES
         if one.scene
     ],

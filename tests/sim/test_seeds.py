@@ -16,8 +16,11 @@ import pytest
 
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
+from txndb.sim.canaries.scenes import BACKGROUND
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import SHORT_VERSIONS_US
+from txndb.sim.nemesis import FAULTS
+from txndb.sim.options import Fault
 from txndb.sim.replication_link import ReplicationLink
 from txndb.sim.run import NODE_PARTS, Request, run_options, run_seed
 from txndb.sim.world import World
@@ -65,8 +68,20 @@ def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsy
         on_fatal(world, host, error)
 
     monkeypatch.setattr(World, "_on_fatal", note_refusal)
-    _check(Request(seconds=3.0), 90208)
-    assert refusals, "no join is refused with this seed any more"
+
+    async def desynchronize(scene):
+        scene.hosts[2].clock.lose_bound(16_000_000)
+
+    def add_on_another_host(world, add_host=World._add_host):
+        add_host(world)
+        world.hosts[-1].moves = 1
+
+    monkeypatch.setattr(World, "_add_host", add_on_another_host)
+    monkeypatch.setitem(FAULTS, "clock_unsure", desynchronize)
+    schedule = (Fault(0, "clock_unsure", 1), Fault(100_000, "join", 1))
+    report, _ = run_options(BACKGROUND.but("clock_unsure", "join", schedule=schedule).options(1), NODE_PARTS)
+    assert report.ok, report.violation
+    assert refusals
 
 
 def test_simulator_tolerates_a_slot_whose_creation_takes_longer_than_versions_are_kept(

@@ -10,7 +10,8 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import txndb
-from txndb.errors import InternalError
+from txndb.errors import InternalError, ProtocolError
+from txndb.server.pg.listener import PgServer
 from txndb.server.pg.stream import PgStream
 from txndb.sim import soak
 from txndb.sim.canaries.scenes import AT_REST, Scene
@@ -33,7 +34,7 @@ def test_faults_alternate_with_calm_intervals_and_last_for_the_given_seconds():
     scene = Scene("register", "kill", seconds=2.5, fault_interval_us=1_000_000, operations=200)
     report, story = passed(scene.options(1))
     phases = [(float(line.split()[0]), line.split()[2]) for line in story if " phase " in line]
-    assert [name for _, name in phases[:7]] == ["calm", "safety"] * 3 + ["heal"]
+    assert [name for _, name in phases[:8]] == ["calm", "safety"] * 3 + ["calm", "heal"]
     faulty = [(phases[at][0], phases[at + 1][0]) for at in (1, 3, 5)]
     assert sum(end - start for start, end in faulty) == pytest.approx(2.5)
     kills = [float(line.split()[0]) for line in story if line.endswith(" killed")]
@@ -104,6 +105,15 @@ def test_error_that_the_wire_server_only_logs_fails_the_run(monkeypatch, kind):
     def fail(*_):
         raise kind("planted")
 
-    monkeypatch.setattr(Session, "bind", fail)
+    monkeypatch.setattr(Session, "prepare", fail)
     report, _ = run_options(Scene("bank", seconds=0.3, wire_share=1.0).options(1), NODE_PARTS)
     assert f"raised {kind.__name__}" in report.violation and "planted" in report.violation
+
+
+def test_fatal_error_that_no_fault_explains_fails_the_run(monkeypatch):
+    def refuse(*_):
+        raise ProtocolError("planted")
+
+    monkeypatch.setattr(PgServer, "register", refuse)
+    report, _ = run_options(Scene("bank", seconds=0.3).options(1), NODE_PARTS)
+    assert "08P01: planted" in report.violation

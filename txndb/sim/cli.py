@@ -44,7 +44,8 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
 periods_option = click.option(
     "--real-periods/--short-periods",
     default=None,
-    help="Use the timeouts of production and a fault of minutes in every run, or in none. By default the seed chooses.",
+    help="Use production's timeouts, and hold a suitable fault for minutes, in all runs or none. By default the "
+    "seed chooses.",
 )
 
 
@@ -146,6 +147,8 @@ def command(
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:
         raise click.UsageError("--trace FILE records a single run: give --seed or --replay.")
+    if replay and (operations or real_periods is not None):
+        raise click.UsageError("A replay file has its own operations and periods: edit the file instead.")
     show = ResultPrinter(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
         failed = _replay(replay, page, show, debug)

@@ -342,6 +342,10 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The lasting fault with which the run ends, "" for none, or None to draw it."""
 
     @property
+    def has_faults(self) -> bool:
+        return bool(self.fault_kinds or self.database_kinds or self.churn_kinds or self.long_fault)
+
+    @property
     def real_time_holds(self) -> bool:
         """Whether all clocks stay within the error bound, so that the history must respect real-time order
         (rule T5).

@@ -71,6 +71,7 @@ class Schedule:
         self._every_us = every_us
         self._rng = derive(options.seed, actor)
         self._clock = clock
+        self._end_us = math.inf if clock is None else options.seconds * 1e6
         self._surge = surge
         self._given: list[Fault] | None = None
         if options.schedule is not None:
@@ -89,6 +90,8 @@ class Schedule:
             fault = Fault(at_us, self._rng.choice(self._kinds), len(self.taken) + 1)
         else:
             fault = self._given[len(self.taken)]
+        if fault.at_us >= self._end_us:
+            await self._loop.create_future()  # A timer for it would make the run differ from its replay.
         lead = derive(self._seed, self._actor, "surge", fault.number)
         await self._clock.sleep_until(fault.at_us - lead.randrange(lead.choice(SURGE_LEADS_US)))
         self.taken.append(fault)

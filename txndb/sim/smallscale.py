@@ -9,9 +9,10 @@ and often compacted.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 from txndb.cluster.columnar import copies, copy, stages, tasks
 from txndb.cluster.feed import rounds, walsender
@@ -25,7 +26,7 @@ from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.ddl.index_data import backfill, garbage
 from txndb.sql.executor.constraints import child_search, foreign_keys, pending_checks
 from txndb.sql.executor.modify import modify_table
-from txndb.sql.replication import epochs, sorting
+from txndb.sql.replication import epochs, slots, sorting
 from txndb.sql.session.advisory import table as advisory
 from txndb.sql.workers import concurrent_index
 from txndb.storage import changes, recent_changes
@@ -97,6 +98,16 @@ SLOW_LEASES_ONE_IN: Final = 7
 """In one of this many seeds, some catalog leases are installed late (`txndb.sim.slowleases`)."""
 
 
+_first_position = slots.first_position
+
+
+async def _first_position_long_ago(*arguments: Any) -> int:
+    """Let commits fall between a new slot's first position and its creation (rule X15)."""
+    position = await _first_position(*arguments)
+    await asyncio.sleep(0.5)
+    return position
+
+
 @contextmanager
 def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]:
     """Apply the named stress patches, or else those that `seed` selects, for the duration of a `with` block."""
@@ -106,6 +117,7 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "pages": (PAGES, seed % (2 * ONE_IN) == 0),
         "suspicious": (SUSPICIOUS, seed % SUSPICIOUS_ONE_IN == 2),
         "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
+        "slow_slots": ((Variant(slots, "first_position", _first_position_long_ago),), seed % 4 == 3),
         "pieces": (PIECES, seed % 2 == 1),
         "overload": (overloaded(seed, always=True), bool(overloaded(seed))),
     }

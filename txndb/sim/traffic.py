@@ -2,7 +2,8 @@
 
 Operations cost processor time, so they are spent where they can find bugs. Clients normally pause between operations.
 In a *surge* they do not: one precedes each fault, so that it strikes running transactions, more follow while it lasts,
-and one fills each calm interval. A client that had to retry pauses even then, or retries would take most of the time.
+and one fills each calm interval. A client that had to retry a transaction block pauses even then, or retries would
+take most of the time.
 """
 
 from __future__ import annotations

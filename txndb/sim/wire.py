@@ -33,6 +33,8 @@ _NAMES_MAX: Final = 100
 _FRAGMENTED_SHARES: Final = (0.0, 0.0, 0.2)
 _FLUSHED_SHARE: Final = 0.2
 """The share of a transaction block's statements that end with Flush instead of Sync."""
+_EXCUSED_FATALS: Final = ("0800", "40", "53", "55P03", "57", "72")
+"""The beginnings of the SQLSTATEs with which a fault can end a connection or its login."""
 _ERROR_CLASSES: Final = {
     kind.sqlstate: kind
     for kind in (
@@ -233,6 +235,7 @@ def _error_of(fields: dict[str, str]) -> Exception:
     code = fields["C"]
     message = fields["M"]
     if fields["S"] == "FATAL":
+        assert code.startswith(_EXCUSED_FATALS), f"the server ended a connection with {code}: {message}"
         return ConnectionLostError(f"{code}: {message}")
     if code in _ERROR_CLASSES:
         return _ERROR_CLASSES[code](message, detail=fields.get("D", ""))

@@ -13,7 +13,7 @@ A run has these phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
 The first violation ends the run. A violation is any of:
 - a finding of a checker;
 - an unhandled exception in a callback or task;
-- a failed `validate()`, which runs ten times a second, and in the safety phase of small runs after every event;
+- a failed `validate()`, which runs ten times a second, and in small runs after every event outside calm intervals;
 - a node that stops itself without cause, or serves although its data is damaged;
 - a phase that exceeds its time limit.
 
@@ -104,7 +104,7 @@ class Report(msgspec.Struct, frozen=True):
     schedule: tuple[Fault, ...] = ()
     """The actions of the nemesis and the operator, recorded only for failed runs."""
     ok_during_faults: int = 0
-    """The operations that succeeded while a fault of the nemesis was waiting for its repair."""
+    """The operations that succeeded in the intervals with faults, as opposed to the calm ones."""
     situations: dict[str, int] = {}
     """How often each rare situation occurred (`txndb.sim.situations`)."""
     processor_s: float = 0.0
@@ -329,7 +329,7 @@ class World:
 
     def _validate_event(self, incarnation: Incarnation) -> None:
         """Validate the machine whose process has just run a callback. No other machine's state can have changed."""
-        if self.phase != "safety":
+        if self.phase in ("calm", "long fault"):
             return
         for host in self.hosts:
             if host.incarnation is incarnation and host.ready and host.core is not None:
@@ -346,7 +346,6 @@ class World:
             await self._hold_long_fault()
         await self._end_faults("heal")
         await self._require_progress()
-        await self._work_calmly(len(self._fault_intervals) + 1)
         self._traffic.stop()
         tasks = self._traffic.tasks
         await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients are still waiting")
@@ -414,7 +413,7 @@ class World:
         client.close()
 
     async def _alternate_faults_and_calm(self) -> None:
-        """Inject faults for `seconds` in all, with a calm interval before each interval of faults."""
+        """Inject faults for `seconds` in all. In the calm intervals around them, the operator's actions can finish."""
         options = self.options
         starts_us = self._fault_intervals
         self._tasks = [
@@ -422,8 +421,6 @@ class World:
         ]
         for number, start_us in enumerate(starts_us, 1):
             if start_us or options.operations or options.calm_events:
-                await self._end_faults("calm")
-                await self._until(lambda: not self._not_ready(), PROGRESS_US, self._not_ready)
                 await self._work_calmly(number)
             self._enter("safety")
             self.network.options = options.network
@@ -435,6 +432,8 @@ class World:
                 if self.nemesis.is_active:
                     self._traffic.surge()
             self._fault_clock.stop()
+        if options.operations or options.calm_events:
+            await self._work_calmly(len(starts_us) + 1)
         actors, self._tasks = self._tasks, []
         for task in actors:
             task.cancel()
@@ -467,6 +466,8 @@ class World:
 
     async def _work_calmly(self, number: int) -> None:
         """Run the calm interval with this number, until it has had its share of the run's events and operations."""
+        await self._end_faults("calm")
+        await self._until(lambda: not self._not_ready(), PROGRESS_US, self._not_ready)
         intervals = len(self._fault_intervals) + 1
         wanted = max(self.trace.counts["ok"] + 1, self.options.operations * number // intervals)
         until_event = self.loop.callbacks_run + self.options.calm_events // intervals
@@ -621,7 +622,7 @@ class World:
         self.trace.counts[what] += 1
         if what == "ok":
             self._progress_us = self.loop.now_us
-            self._ok_during_faults += self.nemesis.is_active
+            self._ok_during_faults += self.phase in ("safety", "long fault") and self.options.has_faults
 
     # --- nodes that stop themselves -------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from txndb.cluster.environment import Rand
+from txndb.errors import InternalError
 from txndb.primitives.ids import NodeId
 
 PROBES: Final = 4
@@ -71,6 +72,12 @@ class FailureDetector:
         self._rumours = {}
         rumoured = [member for member in self._rumours_being_checked if member in others]
         self.probed = list(dict.fromkeys([*silent, *rumoured, *extra_probes, *self._next_in_turn(others)]))
+
+    def validate(self) -> None:
+        """Check invariant 2."""
+        for member, silent_us in self.suspects.items():
+            if member in self._heard_us and silent_us > self._now_us - self._heard_us[member]:
+                raise InternalError(f"node {member} is suspected of a silence during which it has answered")
 
     def _silent_since_us(self, member: NodeId, began_us: int) -> int:
         own_us = began_us - self.suspects.get(member, 0)

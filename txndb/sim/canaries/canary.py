@@ -39,7 +39,8 @@ class Canary(msgspec.Struct, frozen=True):
     def may_show(self, options: WorldOptions) -> bool:
         """Return whether a run with these options can exercise the rule."""
         drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
-        drawn.update(["overload"] if overloaded(options.seed) else ())
+        drawn.update(options.stresses or ())
+        drawn.update(["overload"] if options.stresses is None and overloaded(options.seed) else ())
         drawn.update([SUBSCRIPTION] if options.subscribes else ())
         drawn.update([STREAM] if options.streams else ())
         return (

@@ -41,9 +41,7 @@ from txndb.sim.canaries.scenes import (
     Scene,
 )
 from txndb.sim.machine.clocks import ClockOptions
-from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
-from txndb.sim.options import Fault
 
 CANARIES: Final = (
     Canary(
@@ -465,7 +463,7 @@ CANARIES: Final = (
     Canary(
         "X15",
         "a slot's snapshot is later than its first position",
-        scene=STREAM.but(io=IoOptions(latency_mean_us=50_000), seconds=3.0),
+        scene=STREAM.but(stresses=("slow_slots",), seconds=2.0),
         caught_by="the consumer of a slot",
     ),
     Canary(
@@ -633,7 +631,7 @@ CANARIES: Final = (
     Canary(
         "F1",
         "failure detector probes are not answered",
-        scene=BACKGROUND.but(nodes=7, stresses=("few_probes",)),
+        scene=BACKGROUND.but(nodes=9, stresses=("few_probes",)),
         caught_by="end of false suspicions",
     ),
     Canary(
@@ -641,14 +639,13 @@ CANARIES: Final = (
         "a member is suspected from gossip alone",
         scene=BACKGROUND.but(
             "isolate",
-            nodes=7,
-            stresses=("few_probes",),
-            fault_lasts_us=60_000_000,
-            fault_every_us=500_000,
-            schedule=(Fault(0, "isolate", 1),),
-            seconds=8.0,
+            nodes=5,
+            fault_lasts_us=3_000_000,
+            fault_every_us=2_000_000,
+            seconds=12.0,
+            validate_every_event=True,
         ),
-        caught_by="end of false suspicions",
+        caught_by="invariant of the failure detector",
     ),
     Canary(
         "N2",

@@ -31,6 +31,7 @@ CHECK_MESSAGES: Final = (
     ("bytes of old segments after a compaction", "size of the Raft log"),
     ("Log Matching property", "Raft's log matching"),
     ("replicas of range", "replica comparison"),
+    ("is suspected of a silence", "invariant of the failure detector"),
     ("still suspects", "end of false suspicions"),
     ("timeout (", "progress"),
     ("failed although all faults had been repaired", "progress"),
@@ -45,8 +46,10 @@ EXCEPTION_MESSAGES: Final = (
     ("raised", "exception"),
 )
 """These failures name no check, so they catch no canary."""
-_STALE_PATCH: Final = re.compile(r"\b(?:Type|Attribute|Name|Key)Error\b|XX000")
-"""A patch that no longer fits the code fails in these ways, which another check may pass on."""
+_STALE_PATCH: Final = re.compile(
+    r"\b(?!Assertion|Internal|Corruption|ConnectionLost|GaveUp)[A-Z]\w*Error\b|XX000"
+)
+"""It matches the exceptions that no check raises, as a patch that no longer fits the code causes them."""
 
 
 def check_of(violation: str, workload: str) -> str:

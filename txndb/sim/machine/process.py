@@ -198,6 +198,7 @@ class NodeCore:
 
     def validate(self) -> None:
         self.node.validate()
+        self.node.placement.store_pool.detector.validate()
         self._log_size.check(self.node.store, self._env.host.disk.sizes())
         if self.node.placement.consistency.differing_count:
             raise InternalError("the consistency checker found replicas that differ")
