@@ -25,7 +25,7 @@ from tests.support.durations import FIXTURES, Costs, Key
 
 CUTOFFS_FILE = Path("tests/cutoffs.json")
 QUICK_BUDGET_MS = 225_000
-GATE_BUDGET_MS = 2_100_000
+GATE_BUDGET_MS = 2_000_000
 """This includes the quick tests."""
 MODULE_SAMPLE_MS_MAX = 500
 """A module's cheapest test is quick unless it costs more than this."""

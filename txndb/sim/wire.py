@@ -21,6 +21,7 @@ from txndb import errors
 from txndb.client.loading import loader
 from txndb.client.values import BYTEA_OID, adapt
 from txndb.errors import PLAN_CHANGED, SqlError, TxndbError
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.connection import PgConnection
@@ -33,7 +34,7 @@ _NAMES_MAX: Final = 100
 _FRAGMENTED_SHARES: Final = (0.0, 0.0, 0.2)
 _FLUSHED_SHARE: Final = 0.2
 """The share of a transaction block's statements that end with Flush instead of Sync."""
-_EXCUSED_FATALS: Final = ("0800", "40", "53", "55P03", "57", "72")
+_EXCUSED_FATALS: Final = ("0800", "40", "53", SqlState.LOCK_NOT_AVAILABLE, "57", "72")
 """The beginnings of the SQLSTATEs with which a fault can end a connection or its login."""
 _ERROR_CLASSES: Final = {
     kind.sqlstate: kind

@@ -44,6 +44,7 @@ from txndb.sim import lasting
 from txndb.sim.broken import without
 from txndb.sim.broken.variants import Variant
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
+from txndb.sim.logged_errors import reporting_logged_errors
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import Core, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
@@ -61,7 +62,6 @@ from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
 from txndb.sim.traffic import Traffic
 from txndb.sim.versions import version_ahead
-from txndb.sim.watchers.logged_errors import reporting_logged_errors
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.workloads import MAKERS, Workload
