@@ -6,6 +6,7 @@ import json
 import re
 
 from txndb.console.timeline import Statement, Timeline, timeline_page
+from txndb.sim.canaries.scenes import Scene
 from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, run_options
 
@@ -38,3 +39,10 @@ def test_sql_text_cannot_inject_html_into_the_timeline_page():
     page = timeline_page(hostile, timeline, [hostile], hostile)
     assert "<img" not in page
     assert json.loads(re.findall(r'id="run">(.*?)</script>', page)[0])["statements"][0]["text"] == hostile
+
+
+def test_commits_over_the_wire_protocol_have_their_steps():
+    with recorded() as timeline:
+        run_options(Scene("cycle", clients=1, seconds=1.0, wire_share=1.0).options(1), NODE_PARTS)
+    commits = {one.number for one in timeline.statements if one.text == "COMMIT"}
+    assert commits and commits <= {span.statement for span in timeline.spans}

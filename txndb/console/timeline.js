@@ -229,4 +229,4 @@ addEventListener("resize", draw);
 
 // The first view is the time in which the clients work, or all of a run that did not get that far.
 const phase = (name) => run.marks.find((mark) => mark.kind === "phase" && mark.text === name);
-show(phase("safety")?.start_us ?? 0, phase("heal")?.end_us ?? run.end_us);
+show(phase("boot")?.end_us < run.end_us ? phase("boot").end_us : 0, phase("heal")?.end_us ?? run.end_us);

@@ -19,6 +19,7 @@ from txndb.console.timeline import CLUSTER, Mark, Statement, Timeline
 from txndb.errors import TxndbError
 from txndb.raft.types import Role, SoftState
 from txndb.ranges.replica import Replica
+from txndb.server.pg.stream import PgStream
 from txndb.sim.broken.variants import Variant
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.host import CLONE_MACHINE, SimHost
@@ -280,6 +281,23 @@ def _statement_variants(observer: _Observer) -> list[Variant]:
     return [Variant(SimConnection, "execute", executing), Variant(SimConnection, "_remote", sending)]
 
 
+def _wire_variants() -> list[Variant]:
+    """Return patches that pass a statement's number from its messages to the task of their connection."""
+    receive = PgStream.data_received
+    wait = PgStream.wait
+    numbers: dict[int, int] = {}
+
+    def receiving(stream: PgStream, data: bytes) -> None:
+        numbers[id(stream)] = TRACED.get()
+        receive(stream, data)
+
+    async def waiting(stream: PgStream) -> None:
+        await wait(stream)
+        TRACED.set(numbers.get(id(stream), 0))
+
+    return [Variant(PgStream, "data_received", receiving), Variant(PgStream, "wait", waiting)]
+
+
 def _record_failure(statement: Statement, error: BaseException, now_us: int, hang_up_us: int) -> None:
     statement.end_us = now_us
     if isinstance(error, TxndbError):
@@ -295,7 +313,10 @@ def _record_failure(statement: Statement, error: BaseException, now_us: int, han
 def recorded() -> Iterator[Timeline]:
     """Record the timeline of a single simulation that runs inside the `with` block. It is complete after the block."""
     observer = _Observer()
-    undo = [variant.put() for variant in (*_event_variants(observer), *_statement_variants(observer))]
+    undo = [
+        variant.put()
+        for variant in (*_event_variants(observer), *_statement_variants(observer), *_wire_variants())
+    ]
     try:
         yield observer.timeline
     finally:
