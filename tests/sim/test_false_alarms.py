@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from txndb.errors import DiskFullError
-from txndb.sim.canaries.scenes import JOBS, OVERLOADED, Scene
+from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
 from txndb.sim.world import World
 from txndb.sql.workers import backup_job
@@ -53,3 +53,8 @@ def test_final_check_may_take_longer_than_the_run_keeps_versions():
 
     world.workload.read_all = read_slowly
     assert world.run().violation == ""
+
+
+def test_node_whose_quota_suffices_need_not_call_itself_slow(monkeypatch):
+    monkeypatch.setattr("txndb.sim.lasting.CALLBACK_US", (10, 11))
+    assert World(AT_REST.but(lasting="starved").options(1), node_parts()).run().violation == ""

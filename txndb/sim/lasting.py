@@ -43,6 +43,8 @@ SLOW_SERVE_US: Final = 15_000_000
 One that is unaware of its stalled disk never does, so each range that it leads costs an election.
 """
 STARVED_SHARE: Final = 0.02
+THROTTLED_SHARE: Final = 2 / 3
+"""A node counts as starved if it uses up its quota in this share of the periods. An idle one may need less."""
 CALLBACK_US: Final = (50, 400)
 """The range of the processor time that one callback of a starved node costs."""
 DISK_SLOWDOWN: Final = 100
@@ -92,7 +94,7 @@ class LastingFault:
         limit_us = SLOW_SERVE_US if kind == "stalled_unawares" else SERVE_US
         await asyncio.gather(*(self._check(host, fault, limit_us) for host in serving))
         if kind in ("starved", "slow_disk", "stalled_disk"):
-            self._check_diagnosis(self._nodes[victim], kind)
+            self._check_diagnosis(victim, kind)
 
     async def _create_table(self) -> None:
         connection = SimConnection(next(iter(self._nodes)), _SET_UP_US)
@@ -150,11 +152,15 @@ class LastingFault:
         network.forget_connections(victim.machine, self._scene.rng)
         network.later(round(FORGET_EVERY_S * 1e6), self._forget_connections, victim)
 
-    def _check_diagnosis(self, victim: Node, kind: str) -> None:
+    def _check_diagnosis(self, host: SimHost, kind: str) -> None:
         """Check that a node knows of its own fault, and that no node blames a quorum (rules A1 and A3)."""
+        victim = self._nodes[host]
+        process = host.incarnation
+        assert process is not None
+        is_starved = process.throttled_periods > THROTTLED_SHARE * process.quota_periods
         if kind == "stalled_disk" and "disk has stalled" not in victim.health.why_not_serving():
             self._complain(f"lasting fault: node {victim.node} does not report its stalled disk")
-        if kind == "starved" and victim.node not in victim.store.resources.unfit:
+        if is_starved and victim.node not in victim.store.resources.unfit:
             self._complain(f"lasting fault: node {victim.node} has not noticed that it is slow")
         for node in self._nodes.values():
             if "quorum" in node.health.troubles or "no quorum" in node.health.why_not_serving():

@@ -75,6 +75,9 @@ class Incarnation:
         self._death_key = 0
         self.quota_left = 0
         """How many more callbacks a starved process may run in this period."""
+        self.quota_periods = 0
+        self.throttled_periods = 0
+        """The periods at whose end a starved process had work waiting."""
         self.context = Context()
         self.context.run(INCARNATION.set, self)
 
@@ -137,6 +140,8 @@ class Incarnation:
         """
         if self.state != _DEAD:
             self.state = _STARVED
+            self.quota_periods += 1
+            self.throttled_periods += bool(self.deferred)
             self.quota_left = max(1, round(share * _QUOTA_PERIOD_US / callback_us))
             self.loop.requeue_first(self.deferred)
             self.deferred.clear()
