@@ -7,7 +7,7 @@ replacement is here, in the module named after the component that it breaks, and
     with without(("K1", "R3")):
         world.run()
 
-`txndb.sim.canaries` describes the effect of breaking each rule, and searches for seeds that show the effect.
+`txndb.sim.canaries` describes the effect of breaking each rule, and forces a situation that shows it.
 """
 
 from __future__ import annotations
