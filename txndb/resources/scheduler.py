@@ -268,7 +268,8 @@ class Scheduler:
         cost_us = now_us - began_us + STEP_US
         share = tenant.share
         earliest = self._virtual_time - CREDIT_US / WEIGHT
-        tenant.virtual_time = max(tenant.virtual_time, earliest) + cost_us / share.weight
+        began = tenant.virtual_time if tenant.virtual_time > earliest else earliest
+        tenant.virtual_time = began + cost_us / share.weight
         if share.limit_percent:
             allowed_us = max(tenant.allowed_us, now_us - BURST_US)
             tenant.allowed_us = allowed_us + cost_us * 100 // share.limit_percent

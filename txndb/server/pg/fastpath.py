@@ -29,6 +29,7 @@ from txndb.sql.session.shortcuts.routing import Route
 from txndb.sql.session.shortcuts.starter import Outcome
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
+_NEED_TASK: Final = (Route.GENERAL, Route.SET)
 
 log = logging.getLogger(__name__)
 
@@ -70,14 +71,16 @@ class FastPath:
         """
         session = self._session
         first = self._stream.queue[0]
-        routed: Route | Pending = Route.GENERAL
+        routed: Route | Pending
         if type(first) is frontend.Bind:
             routed = self._route_bind(first)
         elif type(first) is frontend.Query and (source := session.announce_query(first.sql)) is not None:
             self._message_count = 1
             self._max_rows = 0
-            if (route := session.router.route(source)) is not Route.GENERAL:
-                routed = Pending(route, source)
+            route = session.router.route(source)
+            routed = route if route is Route.GENERAL else Pending(route, source)
+        else:
+            routed = Route.GENERAL
         if not isinstance(routed, Pending):
             self.for_task = routed
             return
@@ -111,7 +114,7 @@ class FastPath:
         ):
             return Route.GENERAL
         route = session.router.route(source, is_pipelined=type(queue[count - 1]) is not frontend.Sync)
-        if route is Route.GENERAL or route is Route.SET:
+        if route in _NEED_TASK:
             return route
         if (execute.max_rows and route is Route.IN_BLOCK) or not (
             decoded := statement.try_bind(bind, session)

@@ -60,9 +60,13 @@ class Statement:
             self._decoders_key = key
             if self.prepared.constrained:
                 raw = self._with_base_elements(bind)
-        if raw and max(map(len, filter(None, raw)), default=0) > LONG_INPUT_LENGTH:
-            must_be_interruptible()
-        if None not in raw:
+        has_null = False
+        for value in raw:
+            if value is None:
+                has_null = True
+            elif len(value) > LONG_INPUT_LENGTH:
+                must_be_interruptible()
+        if not has_null:
             return list(map(call, self._decoders, raw))  # type: ignore[arg-type]
         return [
             None if value is None else decode(value)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from functools import lru_cache
 from typing import Final, Protocol
 
 import msgspec
@@ -123,8 +124,9 @@ class Result(msgspec.Struct):
     """Whether the rows come from a BINARY cursor."""
 
 
+@lru_cache(maxsize=256)
 def command_tag(kind: StatementKind, count: int) -> str:
-    """Return the command tag of a query or DML statement."""
+    """Return the command tag of a query or DML statement. It is cached because the same few tags recur."""
     return f"INSERT 0 {count}" if kind == StatementKind.INSERT else f"{kind} {count}"
 
 

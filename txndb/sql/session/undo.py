@@ -6,29 +6,28 @@ settings are undone by the end of its transaction, or by a savepoint (`Execution
 
 from __future__ import annotations
 
+from txndb.sql.plan.physical import Plan
 from txndb.sql.session.context import SessionContext
 
 
 class StatementMark:
     """The state of a session before a statement.
 
-    `is_shortcut` means that the statement is tried in a shortcut, where it cannot take advisory locks. If it also
-    `uses_sequences`, its next run gets the same values from them until `release`, so that the shortcut leaves no gaps.
+    `shortcut_plan` is given if the statement is tried in a shortcut, where it cannot take advisory locks. Its next run
+    then gets the same values from sequences until `release`, so that the shortcut leaves no gaps.
     """
 
     __slots__ = ("_advisory_counts", "_context", "_drawn_count", "notice_count", "owns_recording")
 
-    def __init__(
-        self, context: SessionContext, *, is_shortcut: bool = False, uses_sequences: bool = True
-    ) -> None:
+    def __init__(self, context: SessionContext, shortcut_plan: Plan | None = None) -> None:
         self._context = context
         self.notice_count = len(context.notices)
-        self._advisory_counts = None if is_shortcut else context.locks.session_counts()
+        self._advisory_counts = context.locks.session_counts() if shortcut_plan is None else None
         self._drawn_count: int | None = None
         """How many sequence values had been recorded, or None if the statement's values are not repeated."""
         self.owns_recording = False
         """Whether this mark has begun to record sequence values, unlike one inside another shortcut."""
-        if is_shortcut and uses_sequences:
+        if shortcut_plan is not None and shortcut_plan.has_effects:
             drawn_count = context.sequences.record()
             self.owns_recording = drawn_count is None
             self._drawn_count = drawn_count or 0

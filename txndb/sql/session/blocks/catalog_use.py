@@ -24,7 +24,7 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, TableDesc
-from txndb.sql.catalog.leases import CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.leases import ANY_TIME_MIN, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import write_changes
@@ -466,7 +466,7 @@ class CatalogUse:
         self.definitions = None
         if self.lease is not None:
             # `check_lease` has noted a snapshot's timestamp.
-            self._services.leases.release(self.lease, Timestamp(0))
+            self._services.leases.release(self.lease, ANY_TIME_MIN)
             self.lease = None
 
 

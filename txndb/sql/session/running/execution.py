@@ -145,7 +145,7 @@ class Execution:
         """Run a set of executions through `work`. If it fails or would have to wait, undo it and return None."""
         txn = self.block.write_txn(self.executable.kind)
         context = self.transactions.context
-        mark = StatementMark(context, is_shortcut=True)
+        mark = StatementMark(context, self.executable.plan)
         with self.transactions.subtransaction(self.block) as savepoint:
             try:
                 with txn.nowait_scope():

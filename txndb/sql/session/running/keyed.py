@@ -64,7 +64,7 @@ class KeyedExecution:
         self._context = context
         self.executable = executable
         self._run = KeyedRun(executable.by_key, values, context.env, block, block.txn, view, work)
-        self.mark = StatementMark(context, is_shortcut=True, uses_sequences=executable.plan.has_effects)
+        self.mark = StatementMark(context, executable.plan)
 
     def call(self) -> Outcome | None:
         """Run the statement if that needs no request and no wait."""

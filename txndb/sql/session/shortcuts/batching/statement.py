@@ -135,7 +135,7 @@ class BatchedStatement:
         self.mode = Lock.NONE
         """The lock mode for the `wanted` keys. KEY_SHARE asks for `Txn.lock_parents`."""
         self._calls = 0
-        self.mark = StatementMark(context, is_shortcut=True, uses_sequences=executable.plan.has_effects)
+        self.mark = StatementMark(context, executable.plan)
 
     # --- running
 
