@@ -18,6 +18,7 @@ RELEASES = {
     14: "ae53ddc7",
     15: "94ab4caa",
     16: "a940255f",
+    17: "ca648f28",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]

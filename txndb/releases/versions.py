@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.17.0"
+RELEASE: Final = "0.18.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 17
+BINARY_VERSION: Final = 18
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -212,3 +212,6 @@ class Since:
     """Functions may give PostgreSQL 18's results, databases have `DatabaseVersions`, and intervals may be infinite."""
     ESTONIAN: Final = 17
     """Stored objects may use the Estonian text search configuration, dictionary and stemmer."""
+
+    METADATA_LOCKS: Final = 18
+    """DDL waits for no-wound transactions instead of aborting them, and new ones wait for it (rules Y5 to Y7)."""
