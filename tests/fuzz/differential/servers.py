@@ -285,10 +285,6 @@ class Servers:
             with self.txndb.steered(statement.steering):
                 actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
-            if actual.error == "42883" and not expected.error and self._retypes_domain_column(text):
-                reason = (
-                    "PostgreSQL keeps the casts of a domain to its base type when a column's type changes"
-                )
         if self.sharded and text.startswith(("CREATE", "ALTER")):
             for name, buckets in self.txndb.query(_UNSHARDED):
                 reply = self.txndb.attempt(f"ALTER INDEX {name} SET (bucket_count = {buckets})", ())
@@ -297,16 +293,6 @@ class Servers:
             self._move_new_tables()
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
-
-    def _retypes_domain_column(self, text: str) -> bool:
-        """Return whether a statement that txndb has refused would change the type of a domain's column."""
-        named = re.match(r"ALTER TABLE (\w+) ALTER COLUMN (\w+) TYPE ", text)
-        return named is not None and bool(
-            self.txndb.query(
-                "SELECT 1 FROM pg_attribute JOIN pg_type t ON t.oid = atttypid "
-                f"WHERE attrelid = '{named[1]}'::regclass AND attname = '{named[2]}' AND typtype = 'd'"
-            )
-        )
 
     def _reload(self, version: int) -> Verdict:
         """Replace txndb's schema by what pg_dump and psql make of it."""

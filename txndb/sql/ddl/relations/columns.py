@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql import types
 from txndb.sql.binder.definitions.restorer import restore
@@ -31,11 +31,11 @@ from txndb.sql.ddl.expressions.definitions import (
     bind_generated,
     define_default,
     define_generated,
-    row_binder,
     unlocated,
     value_binder,
     with_drafts_defined,
 )
+from txndb.sql.ddl.expressions.kept_casts import with_kept_casts
 from txndb.sql.ddl.index_data.backfill import contains_nulls, rewrite_table, rewrite_with_values
 from txndb.sql.ddl.index_data.index_columns import (
     bind_index_columns,
@@ -63,8 +63,7 @@ from txndb.sql.ddl.relations.sequences import alter_owned
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row
 from txndb.sql.parse import ast
-from txndb.sql.parse.walk import transform_tree
-from txndb.sql.plan.expr import Call, Col, Const, Expr, is_volatile, walk
+from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BPCHAR, INTEGER_OIDS, NUMERIC, TEXT_OIDS, reads_names
 
@@ -275,38 +274,9 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         if new.position not in one.own_columns:
             return one
-        syntax = restore(c.catalog, one, table)
-        try:
-            row_binder(c.statement(), table.with_column(new)).bind(syntax)
-        except SqlError as error:  # Binding the draft reports what remains wrong.
-            if error.code == SqlState.UNDEFINED_FUNCTION:
-                syntax = _with_explicit_casts(c, table, new, syntax)
-        return Draft(syntax)
+        return Draft(with_kept_casts(c, table, new, restore(c.catalog, one, table)))
 
     return with_drafts_defined(c, with_definitions(table.with_column(new), draft))
-
-
-def _with_explicit_casts(c: DdlContext, table: TableDesc, column: ColumnDesc, syntax: ast.Expr) -> ast.Expr:
-    """If an expression has always cast a column to one type, write those casts out, as PostgreSQL does.
-
-    So `n % 10` over a smallint becomes `n::int % 10`, which also has a meaning if `n` becomes a float.
-    """
-    targets = {
-        part.type.base if isinstance(part, Call) and part.cast else None
-        for part in walk(row_binder(c.statement(), table).bind(syntax))
-        if any(isinstance(arg, Col) and arg.id == column.position for arg in part.children())
-    }
-    if len(targets) != 1 or (type_ := targets.pop()) is None:
-        return syntax
-    wrapped: set[ast.Node] = set()
-
-    def with_cast(node: ast.Node) -> ast.Node:
-        if not isinstance(node, ast.ColumnRef) or node.parts[-1] != column.name or node in wrapped:
-            return node
-        wrapped.add(node)
-        return ast.Cast(node, ast.TypeName((type_.name,), oid=type_.oid))
-
-    return transform_tree(syntax, with_cast)
 
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
