@@ -162,6 +162,50 @@ def test_unsupported_input_is_not_reported_as_invalid(text, type_name, sqlstate)
     assert run_async(scenario()).error == sqlstate
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT json_value('{}', '$' RETURNING xid8)",
+        "SELECT (json_query('[{}]', '$' RETURNING pg_catalog.xid8[]))[1]",
+        "SELECT * FROM json_table('{}', '$' COLUMNS (id xid8 PATH '$'))",
+    ],
+)
+def test_sql_json_does_not_take_a_large_xid8_for_invalid_input(query):
+    async def scenario():
+        session = await Database().session()
+        assert await rows(session, query.format(2**63 - 1)) == [(2**63 - 1,)]
+        assert await rows(session, query.format("true")) == [(None,)]
+        await rows(session, f"CREATE VIEW stored AS {query.format(2**63)}")
+        assert await rows(session, "TABLE stored") == [(None,)]
+        return await outcome(session, query.format(2**63))
+
+    assert run_async(scenario()).error == "0A000"
+
+
+@pytest.mark.parametrize(
+    ("ddl", "count"),
+    [
+        ("CREATE TABLE u (a xid8, b xid8[])", 1),
+        ("CREATE TABLE u AS SELECT '1'::xid8", 1),
+        ("CREATE SCHEMA s CREATE TABLE u (a xid8)", 1),
+        ("ALTER TABLE t ADD b xid8", 1),
+        ("ALTER TABLE t ALTER a TYPE xid8", 1),
+        ("CREATE DOMAIN d AS xid8", 1),
+        ("CREATE TYPE c AS (a xid8)", 1),
+        ("CREATE VIEW v AS SELECT json_value('1', '$' RETURNING xid8)", 1),
+        ("CREATE TABLE u (xid8 bigint)", 0),
+        ("CREATE DOMAIN xid8 AS numeric; CREATE TABLE u (a public.xid8)", 0),
+    ],
+)
+def test_definition_warns_that_it_stores_xid8_as_bigint(ddl, count):
+    async def scenario():
+        session = await Database().session()
+        assert not (await outcome(session, f"CREATE TABLE t (a int); {ddl}")).error
+        return [notice.severity for notice in session.notices if "stored as bigint" in notice.message]
+
+    assert run_async(scenario()) == ["WARNING"] * count
+
+
 @pytest.mark.parametrize("ddl", ["CREATE INDEX ON p1 (k)", "ALTER TABLE p DETACH PARTITION p1"])
 def test_ddl_on_a_referenced_partition_does_not_lose_a_deferred_check(ddl):
     async def scenario():

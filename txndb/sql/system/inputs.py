@@ -37,7 +37,7 @@ from txndb.sql.types.core import (
     type_owner,
 )
 from txndb.sql.types.nested.records import class_of
-from txndb.sql.types.textio import INPUT_ERRORS
+from txndb.sql.types.textio import INPUT_ERRORS, refuse_large_xid8
 
 _ERROR_COLUMNS: Final = tuple((TEXT, name) for name in ("message", "detail", "hint", "sql_error_code"))
 
@@ -90,9 +90,8 @@ def _error_of(env: EvalContext, read: Callable[[], Datum], type_: SqlType, domai
 def _input_error(env: EvalContext, text: str, type_name: str) -> SqlError | None:
     type_, domain_id = _named_type(env, type_name)
     error = _error_of(env, lambda: parse_text(type_, text, env), type_, domain_id)
-    is_out_of_range = error is not None and error.code == SqlState.NUMERIC_VALUE_OUT_OF_RANGE
-    if is_out_of_range and not env.semantics.is_stored and parse_type_name(type_name).name == "xid8":
-        raise FeatureNotSupportedError("xid8 values beyond the range of bigint are not supported")
+    if error is not None and not env.semantics.is_stored and parse_type_name(type_name).name == "xid8":
+        refuse_large_xid8(error)
     return error
 
 

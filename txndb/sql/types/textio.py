@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import joined
@@ -327,3 +327,9 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
     if digits := _SAFE_DIGITS.get(sql_type.oid):
         return lambda data: int(data) if len(data) <= digits and data.isdigit() else decode(data)
     return decode
+
+
+def refuse_large_xid8(error: SqlError) -> None:
+    """Raise 0A000 if reading an xid8 as a bigint failed for its size, since such input need not be invalid."""
+    if error.code == SqlState.NUMERIC_VALUE_OUT_OF_RANGE:
+        raise FeatureNotSupportedError("xid8 values beyond the range of bigint are not supported")

@@ -378,6 +378,11 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     return array_of(found.base).with_typmod(found.typmod) if name.array_dims else found
 
 
+def names_xid8(st: BindContext, name: ast.TypeName) -> bool:
+    """Return whether a name stands for the built-in xid8 or its array type, which have only the range of bigint."""
+    return name.name == "xid8" and not name.oid and _stored_type(st, name) is None
+
+
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
     """Find a user-defined type, or a domain's base type. Built-in types take precedence."""
     if name.parts[0] == "pg_catalog":
