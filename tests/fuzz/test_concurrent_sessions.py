@@ -42,6 +42,10 @@ def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
     assert kinds >= {judge.SERIAL, judge.SAME, judge.MIGRATED}
 
 
+def test_join_does_not_pause_for_a_row_that_has_no_partner(oracle: Oracle) -> None:
+    assert not Trial(oracle, generate(11026)).verdict.failure
+
+
 def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
 

@@ -190,7 +190,9 @@ class _Generator:
         if "{where}" not in template or rng.random() >= self._pause_share:
             return [Step(client, number, self._fill(template, where))]
         lock = next(self._transactions)
-        where += f" AND pg_advisory_xact_lock_shared({lock} + 0 * k)::text = ''"
+        # The plan decides whether a condition on one table sees the rows that a join drops, so this one reads both.
+        row = "num_nulls(k, body)" if template in statements.INNER_JOINS else "k"
+        where += f" AND pg_advisory_xact_lock_shared({lock} + 0 * {row})::text = ''"
         return [
             Step(client, number, self._fill(template, where)),
             Step(CONTROL, lock, f"SELECT pg_advisory_unlock({lock})::int", resumes=lock),

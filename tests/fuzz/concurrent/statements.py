@@ -12,6 +12,15 @@ INSERT: Final = "INSERT INTO items (k, u, v) VALUES ({new_key}, {unique}, {value
 CONDITIONS: Final = ("k = {key}", "k = {key}", "u = {key}", "k >= {key}", "v < 10", "v % 2 = 0", "true")
 STRENGTHS: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 
+_JOINED_UPDATE: Final = (
+    "UPDATE items SET v = v + body FROM (SELECT k AS id, body FROM details) d WHERE id = k AND {where}"
+)
+_JOINED_LOCK: Final = (
+    "SELECT k, v, body FROM items JOIN details USING (k) WHERE {where} FOR {strength} OF items"
+)
+INNER_JOINS: Final = (_JOINED_UPDATE, _JOINED_LOCK)
+"""The statements whose condition applies to an inner join of `items` and `details`."""
+
 _WRITES_TO_TWO_TABLES: Final = (
     f"WITH added AS ({INSERT} RETURNING k) INSERT INTO details SELECT k, {{value}} FROM added",
     "WITH changed AS (UPDATE items SET v = v + {value} WHERE {where} RETURNING k) "
@@ -42,7 +51,7 @@ FAMILIES: Final = {
     ),
     "writes that read": (
         "UPDATE items SET v = (SELECT sum(v) FROM items) + 1 WHERE {where} RETURNING k, v",
-        "UPDATE items SET v = v + body FROM (SELECT k AS id, body FROM details) d WHERE id = k AND {where}",
+        _JOINED_UPDATE,
         "UPDATE details SET body = body + {value} WHERE k IN (SELECT k FROM items WHERE {where})",
         "INSERT INTO archive SELECT k, v FROM items WHERE {where}",
         "DELETE FROM items WHERE v = (SELECT min(v) FROM items WHERE {where}) RETURNING k",
@@ -61,7 +70,7 @@ FAMILIES: Final = {
         "SELECT k, v FROM items WHERE {where} ORDER BY k FOR {strength}",
         "SELECT k, v FROM items WHERE {where} ORDER BY k LIMIT 1 FOR {strength} NOWAIT",
         "SELECT k, v, (SELECT sum(body) FROM details) FROM items WHERE {where} FOR {strength}",
-        "SELECT k, v, body FROM items JOIN details USING (k) WHERE {where} FOR {strength} OF items",
+        _JOINED_LOCK,
     ),
     # The judge relies on two things here: k is the first column, and ORDER BY follows the condition.
     "queues": (
