@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.fuzz.concurrent import judge
+from tests.fuzz.concurrent import judge, orders
 from tests.fuzz.concurrent.cluster import run_script
 from tests.fuzz.concurrent.generate import generate
 from tests.fuzz.concurrent.oracle import Oracle, connect
@@ -44,6 +44,13 @@ def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
 
 def test_join_does_not_pause_for_a_row_that_has_no_partner(oracle: Oracle) -> None:
     assert not Trial(oracle, generate(11026)).verdict.failure
+
+
+def test_replay_takes_the_row_locks_that_a_restart_keeps(
+    oracle: Oracle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(orders, "REPLAYS_MAX", 40)  # The search without those locks is in vain.
+    assert Trial(oracle, generate(12091)).verdict.kind == judge.KEPT_LOCKS
 
 
 def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
@@ -12,6 +13,7 @@ from tests.fuzz.concurrent.orders import TooManyOrdersError, Unit, replay, searc
 from tests.fuzz.concurrent.script import (
     CONFLICTS,
     CONTROL,
+    READ_COMMITTED,
     REPLY_DELAY_US,
     SERIALIZABLE,
     Event,
@@ -27,9 +29,13 @@ SAME: Final = "equal for the same interleaving"
 RESTARTED: Final = "equal with waiting statements sent later"
 MIGRATED: Final = "equal with the migration at its commit"
 SKIPPED: Final = "equal given the rows that SKIP LOCKED chose"
+KEPT_LOCKS: Final = "equal with the row locks that a restart keeps"
 UNJUDGED: Final = "unjudged, because there are too many orders"
 FAILED: Final = "failed"
 NO_ORDER: Final = "No order was found that gives these results"
+_SIMPLE_WRITE: Final = re.compile(
+    r"(?:UPDATE items SET v = .* \+ \d+|DELETE FROM items) WHERE (.*) RETURNING k, v"
+)
 
 
 @dataclass(frozen=True)
@@ -64,7 +70,35 @@ def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
             verdict = _compare(oracle, script, pinned)
             if not verdict.failure:
                 verdict = Verdict(SKIPPED)
+    if verdict.failure and any(
+        not _compare(oracle, script, variant).failure for variant in _with_first_attempt(script, compared)
+    ):
+        verdict = Verdict(KEPT_LOCKS)
     return replace(verdict, conflicts=tuple(causes))
+
+
+def _with_first_attempt(script: Script, transactions: list[list[Event]]) -> Iterator[list[list[Event]]]:
+    """For each write in a block that may have restarted, yield the transactions with its first attempt before it.
+
+    That attempt leaves only its row locks (rule K11). Others wait for them even if the rows no longer match, which
+    sending the statement later does not reproduce.
+    """
+    commits_us = [transaction[-1].end_us for transaction in transactions if _is_client_commit(transaction)]
+    for transaction in transactions:
+        if script.level_of(transaction[0].step.session) != READ_COMMITTED:
+            continue
+        for at, event in enumerate(transaction[1:], 1):
+            write = _SIMPLE_WRITE.fullmatch(event.step.sql)
+            if write and any(event.start_us < commit_us < event.end_us for commit_us in commits_us):
+                strength = "UPDATE" if event.step.sql.startswith("DELETE") else "NO KEY UPDATE"
+                sql = f"DO $$ BEGIN PERFORM FROM items WHERE {write[1]} FOR {strength}; END $$"
+                attempt = replace(event, step=replace(event.step, sql=sql), reply=Reply(tag="DO"))
+                longer = [*transaction[:at], attempt, *transaction[at:]]
+                yield [longer if one is transaction else one for one in transactions]
+
+
+def _is_client_commit(transaction: list[Event]) -> bool:
+    return transaction[0].step.session != CONTROL and is_committed(transaction)
 
 
 def _overlaps_migration(history: History, transaction: list[Event]) -> bool:

@@ -131,11 +131,13 @@ def _likely_orders(units: list[Unit]) -> Iterator[tuple[Unit, ...]]:
 
     The first order sorts the groups by end time. A group that had to wait in txndb may instead have taken effect when
     it started, so the later orders move each combination of up to `_EARLY_UNITS_MAX` such groups to their start times.
+    A ROLLBACK is always at its start time, because a statement that waited for it may get its reply first.
     """
     waited = [unit for unit in units if unit.end_us - unit.start_us > REPLY_DELAY_US]
+    rollbacks = tuple(unit for unit in units if unit.events[0].step.sql == "ROLLBACK")
     for count in range(_EARLY_UNITS_MAX + 1):
         for early in itertools.combinations(waited, count):
-            moments = {unit: unit.start_us if unit in early else unit.end_us for unit in units}
+            moments = {unit: unit.start_us if unit in early + rollbacks else unit.end_us for unit in units}
             yield tuple(sorted(units, key=moments.get))
 
 
