@@ -77,6 +77,9 @@ READERS: Final = "readers"
 READERS_SHARE: Final = 0.08
 SNAPSHOTS: Final = "snapshots"
 SNAPSHOTS_SHARE: Final = 0.12
+APPLICATION: Final = "application"
+"""The workload whose clients never retry (`txndb.sim.application`)."""
+APPLICATION_SHARE: Final = 0.0
 YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
 """The values from which a seed picks `txndb.reader_yield_after` for its clients."""
 SQL_WORKLOADS: Final = (
@@ -88,6 +91,7 @@ SQL_WORKLOADS: Final = (
     MIGRATIONS,
     READERS,
     SNAPSHOTS,
+    APPLICATION,
 )
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
@@ -439,7 +443,26 @@ def draw_options(
     if not sql:
         return options
     options = _with_mode(_with_regions(options, used))
-    return _with_real_periods(options, wanted=real_periods, may_back_up=DATABASE in allowed)
+    options = _with_real_periods(options, wanted=real_periods, may_back_up=DATABASE in allowed)
+    return _for_application(options) if options.workload == APPLICATION else options
+
+
+def _for_application(options: WorldOptions) -> WorldOptions:
+    """Leave out what gives errors by design, such as overload, early lock escalation and clocks beyond their bound."""
+    rng = derive(options.seed, "options/application")
+    return msgspec.structs.replace(
+        options,
+        clients=options.clients + 4,
+        client_timeout_us=50_000_000,
+        client=msgspec.structs.replace(options.client, dawdle_max_us=ClientOptions().dawdle_max_us),
+        fault_kinds=tuple(kind for kind in options.fault_kinds if kind != CLOCK_BEYOND),
+        database_kinds=tuple(kind for kind in options.database_kinds if kind != COLOCATE),
+        first_version=max(options.first_version, Since.METADATA_LOCKS - 1),
+        postgres18=rng.random() < 0.5 and options.first_version == BINARY_VERSION,
+        outcome_ttl_us=OUTCOME_TTL_US,
+        stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
+        validate_every_event=False,
+    )
 
 
 def _with_mode(options: WorldOptions) -> WorldOptions:
@@ -477,6 +500,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         # DDL has double weight, as it is the most at risk
         drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))
     locks = derive(seed, "options/locks")
+    if sql and derive(seed, APPLICATION).random() < APPLICATION_SHARE:
+        return APPLICATION
     if sql and derive(seed, PATHS).random() < PATHS_SHARE:
         return PATHS
     if sql and derive(seed, BATCHES).random() < BATCHES_SHARE:

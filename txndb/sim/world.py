@@ -41,6 +41,7 @@ from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError,
 from txndb.releases.versions import Since
 from txndb.resources.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
+from txndb.sim.application.workload import Application
 from txndb.sim.broken import without
 from txndb.sim.broken.variants import Variant
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
@@ -54,7 +55,7 @@ from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
-from txndb.sim.options import JOB, Fault, WorldOptions, calm
+from txndb.sim.options import APPLICATION, JOB, Fault, WorldOptions, calm
 from txndb.sim.safety import RaftWatch
 from txndb.sim.schedule import FaultClock, Schedule
 from txndb.sim.seeds import derive
@@ -143,7 +144,8 @@ class World:
                 host.locality = {**host.locality, TIER: str(host.machine % REPLICATION_FACTOR)}
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
-        self.workload: Workload = MAKERS[options.workload](derive(options.seed, "workload"))
+        make = Application if options.workload == APPLICATION else MAKERS[options.workload]
+        self.workload: Workload = make(derive(options.seed, "workload"))
         for name, value in options.workload_parameters:
             Variant(self.workload, name, value).put()
         think_us = options.think_us or derive(options.seed, "think").choice((50_000, 150_000, 400_000))
@@ -205,7 +207,8 @@ class World:
             page_rows=options.page_rows,
             backup_file_bytes=512 if JOB in options.database_kinds else 65_536,
             raft=options.raft,
-            real_periods=options.real_periods,
+            # The application's statements wait for longer than other runs keep old versions.
+            real_periods=options.real_periods or options.workload == APPLICATION,
             policy=Policy(settings=options.settings),
             promises=Promises(
                 self.loop.problems.append,
@@ -291,6 +294,8 @@ class World:
         while not main.done():
             self.loop.run_until_us(self.loop.now_us + VALIDATE_US)
             self._look()
+            if isinstance(self.workload, Application) and self._traffic.clients:
+                self.workload.conditions.sample(self.hosts, has_fault=self.nemesis.is_active)
             if self.loop.now_us >= collect_us:
                 gc.collect()
                 collect_us += COLLECT_US

@@ -204,6 +204,23 @@ class Network:
     def is_clogged(self, source: int, target: int) -> bool:
         return self._clogged.get((source, target), 0) > self.loop.now_us
 
+    def is_impaired(self, machine: int) -> bool:
+        """Return whether a link between this machine and a running one may lose or hold back messages now."""
+        slow = [link for link, factor in self._slow.items() if factor > 1]
+        clogged = [link for link in self._clogged if self.is_clogged(*link)]
+        if (
+            self.options.loss
+            or self.options.corrupt
+            or any(machine in link for link in (*self._blocked, *slow, *clogged))
+        ):
+            return True
+        return any(
+            connection.broken and all(end.incarnation.alive for end in connection.ends)
+            for transport in self.listeners.values()
+            for connection in transport.peers.values()
+            if any(end.machine == machine for end in connection.ends)
+        )
+
     # --- wires ----------------------------------------------------------------------------------------------------
 
     def delay_us(self, source: int, target: int) -> int:
