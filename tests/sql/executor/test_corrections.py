@@ -206,6 +206,18 @@ def test_definition_warns_that_it_stores_xid8_as_bigint(ddl, count):
     assert run_async(scenario()) == ["WARNING"] * count
 
 
+def test_retyping_a_referenced_column_does_not_lose_a_deferred_check():
+    async def scenario():
+        session = await Database().session()
+        await rows(session, "CREATE TABLE p (k int PRIMARY KEY)")
+        await rows(session, "CREATE TABLE c (k int REFERENCES p INITIALLY DEFERRED)")
+        return await outcome(
+            session, "BEGIN; INSERT INTO c VALUES (1); ALTER TABLE p ALTER k TYPE int; COMMIT"
+        )
+
+    assert run_async(scenario()).error == "23503"
+
+
 @pytest.mark.parametrize("ddl", ["CREATE INDEX ON p1 (k)", "ALTER TABLE p DETACH PARTITION p1"])
 def test_ddl_on_a_referenced_partition_does_not_lose_a_deferred_check(ddl):
     async def scenario():
