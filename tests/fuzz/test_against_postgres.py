@@ -21,12 +21,13 @@ from tests.fuzz.differential.servers import (
     FAILED,
     SAME,
     Reply,
+    Verdict,
     compare,
     servers_by_seed,
 )
 from tests.fuzz.differential.shrink import Script, shrink
 from tests.fuzz.differential.tree import Constant, Statement, sql
-from tests.fuzz.differential.trial import EMPTY, Trial
+from tests.fuzz.differential.trial import EMPTY, Difference, Trial
 from tests.support.fuzz.budget import seeds
 
 SHARES_MAX: Final = {EXCLUDED: 0.05, FAILED: 0.2, EMPTY: 0.3}
@@ -131,3 +132,14 @@ def test_shrinker_reduces_a_failing_script_to_the_relevant_statements() -> None:
     script = shrink([*earlier, long], fails)
     assert len(script) == 2
     assert len(str(script[-1])) < 400, str(script[-1])
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_shrinker_rejects_a_script_that_has_lost_its_savepoint(postgres_url: str) -> None:
+    query = Statement(sql("SELECT 1"), steering=(("enable_seqscan", "off"),))
+    script = [Statement(sql("BEGIN")), Statement(sql("ROLLBACK TO s")), query]
+    difference = Difference(script, Verdict("other rows", Reply(), Reply()))
+    with closing(servers_by_seed(postgres_url, [1])) as trials:
+        for _, servers in trials:
+            assert difference.shrunk(servers, tries=0).script == script

@@ -169,6 +169,10 @@ class Session:
     def in_block(self) -> bool:
         return self.client.connection.transaction_status != psycopg.pq.TransactionStatus.IDLE
 
+    @property
+    def is_aborted(self) -> bool:
+        return self.client.connection.transaction_status == psycopg.pq.TransactionStatus.INERROR
+
     def send(self, text: str, params: tuple[str | None, ...] = ()) -> Reply:
         try:
             outcome = self.client.run(

@@ -54,7 +54,8 @@ class Difference(Exception):
             if earlier != loaded:
                 loaded = None
                 servers.reset()
-                if any(servers.run(statement).differs for statement in earlier):
+                # ROLLBACK TO aborts the transaction if shrinking has removed its SAVEPOINT.
+                if any(servers.run(statement).differs or servers.txndb.is_aborted for statement in earlier):
                     return False
             candidate = servers.run(last)
             loaded = earlier if last.reads_only and candidate.actual.error[:2] not in ("08", "XX") else None
