@@ -143,3 +143,20 @@ def test_shrinker_rejects_a_script_that_has_lost_its_savepoint(postgres_url: str
     with closing(servers_by_seed(postgres_url, [1])) as trials:
         for _, servers in trials:
             assert difference.shrunk(servers, tries=0).script == script
+
+
+@pytest.mark.fuzz
+@pytest.mark.process
+def test_foreign_key_actions_are_compared_for_the_same_order_of_rows(postgres_url: str) -> None:
+    script = (
+        "CREATE TABLE p (k int PRIMARY KEY)",
+        "CREATE TABLE c (a int REFERENCES p ON DELETE CASCADE, b int NOT NULL REFERENCES p ON DELETE SET NULL)",
+        "INSERT INTO p VALUES (2), (1)",
+        "INSERT INTO c VALUES (1, 2)",
+        "DELETE FROM p",
+        "TABLE c",
+    )
+    with closing(servers_by_seed(postgres_url, [1])) as trials:
+        for _, servers in trials:
+            servers.reset()
+            assert {servers.run(Statement(sql(text))).kind for text in script} == {SAME}

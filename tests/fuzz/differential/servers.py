@@ -72,6 +72,10 @@ _UNSHARDED: Final = """
 _UNMOVED: Final = """
     SELECT oid::regclass, CASE WHEN ascii(md5(relname)) % 3 = 0 THEN 'txndb_reference' ELSE 'drawn' END FROM pg_class
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'r' AND reltablespace = 0"""
+_PRIMARY_KEYS: Final = """
+    SELECT indrelid::regclass, relname FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+    WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND indisprimary"""
+_VIOLATION_IN_ACTION: Final = re.compile(r'23.* CONTEXT: .*"UPDATE (ONLY )?"drawn"')
 EXTENSIONS: Final = ("citext", "pg_trgm", "btree_gin", "btree_gist")
 RELOADS: Final = {
     version: Statement(
@@ -273,10 +277,7 @@ class Servers:
             return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
         # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
-        expected, actual = self.postgres.send(statement.on_postgres or text, params), Reply()
-        if keep == "COMMIT" and not expected.error and not statement.reads_only:
-            deferred = self.postgres.send("SET CONSTRAINTS ALL IMMEDIATE")
-            expected = deferred if deferred.error else expected
+        expected, actual = self._send_to_postgres(statement, keep), Reply()
         reason = exclusion(BY_POSTGRES, text, expected)
         if expected.error == "42P17" and any(map(_is_stable_only_in_postgres, statement.node.descendants())):
             reason = STABLE_IN_POSTGRES
@@ -289,6 +290,10 @@ class Servers:
             with self.txndb.steered(statement.steering):
                 actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
+            if not actual.error and _VIOLATION_IN_ACTION.match(str(expected)):
+                self.postgres.query(undo)
+                self.postgres.begin()
+                expected = self._send_in_key_order(statement, keep)
         if self.sharded and text.startswith(("CREATE", "ALTER")):
             for name, buckets in self.txndb.query(_UNSHARDED):
                 reply = self.txndb.attempt(f"ALTER INDEX {name} SET (bucket_count = {buckets})", ())
@@ -297,6 +302,24 @@ class Servers:
             self._move_new_tables()
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _send_to_postgres(self, statement: Statement, keep: str) -> Reply:
+        """Run a statement, and its deferred checks too if the command `keep` would commit it."""
+        text, params = statement.written()
+        reply = self.postgres.send(statement.on_postgres or text, params)
+        if keep == "COMMIT" and not reply.error and not statement.reads_only:
+            deferred = self.postgres.send("SET CONSTRAINTS ALL IMMEDIATE")
+            return deferred if deferred.error else reply
+        return reply
+
+    def _send_in_key_order(self, statement: Statement, keep: str) -> Reply:
+        """Run a statement on PostgreSQL after sorting its tables as txndb's are.
+
+        SQL leaves the order of rows open, which decides whether a cascade deletes a row before SET NULL fails on it.
+        """
+        for table, index in self.postgres.query(_PRIMARY_KEYS):
+            self.postgres.attempt(f"CLUSTER {table} USING {index}", ())
+        return self._send_to_postgres(statement, keep)
 
     def _reload(self, version: int) -> Verdict:
         """Replace txndb's schema by what pg_dump and psql make of it."""
