@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import decode_table_prefix
@@ -49,7 +50,8 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class ActivityCollector:
     """Lists and signals the sessions of other nodes, and answers their requests."""
 
-    def __init__(self, node: NodeRole, sessions: Sessions) -> None:
+    def __init__(self, node: NodeRole, sessions: Sessions, leases: NodeLeases) -> None:
+        self._leases = leases
         self._node = node
         self._sessions = sessions
         sessions.peers = self
@@ -62,6 +64,8 @@ class ActivityCollector:
             activity.sessions += part.sessions
             activity.locks += part.locks
             activity.memory += part.memory
+            activity.metadata_locks += part.metadata_locks
+            activity.metadata_waits += part.metadata_waits
         return activity
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
@@ -101,6 +105,8 @@ class ActivityCollector:
         holders = [replica.leaseholder for replica in self._node.store.leaders()]
         locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
         activity = ClusterActivity(self._sessions.states(), locks)
+        activity.metadata_locks = self._leases.requests.report()
+        activity.metadata_waits = list(self._leases.announced.waits())
         activity.memory = list(self._memory_uses(activity))
         return activity
 

@@ -125,7 +125,8 @@ class SqlNode:
         self.tracer = Tracer(node)
         self.services.statements.log = node.env.event
         self.statistics = StatisticsPeers(node, self.services, self._detector)
-        self.activity_collector = ActivityCollector(node, self.services.sessions)
+        self.activity_collector = ActivityCollector(node, self.services.sessions, self.leases)
+        self.leases.requests.sessions = self.services.sessions
         self.collations = CollationMonitor(node, self.services)
         self.services.feed = self._feed = ClusterFeed(node)
         self.replication = ReplicationMonitor(node, self.services)

@@ -163,6 +163,10 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """
     yield_policy: int = YieldPolicy.NEVER
     statement_id: int = 0
+    keeps_place: bool = False
+    """Whether younger no-wound requests queue behind this one, so that a migration does not starve (rule Y6). Older
+    nodes ignore it.
+    """
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -361,6 +365,8 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
     statement_id: int = 0
+    no_wound: bool = False
+    """As in `Get`, but the request always keeps its place (see `Scan`). Since cluster version 18."""
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):

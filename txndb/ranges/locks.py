@@ -7,7 +7,8 @@ locks of prepared writes from their records.
 Each attempt (try) of a transaction has one `LockEntry` here. Its gateway identifies the entry by a *token*, so an
 unknown token shows that the locks were lost. A request wounds (aborts) a conflicting holder that is younger and has not
 begun to commit. Otherwise it waits, in one queue ordered by age. Between two *no-wound* (READ COMMITTED) entries age
-does not count: neither wounds the other or queues behind it, and their gateways look for deadlocks.
+does not count: neither wounds the other or queues behind it, and their gateways look for deadlocks. Only a
+migration's request for a span *keeps its place*, and is passed only by the holders that it waits for (Y6).
 
 A request with a *grace period* waits for younger holders too, until the period ends or `txndb.ranges.deadlocks` finds a
 cycle (K9). Meanwhile those holders may overtake it in the queue, since it cannot be granted before they end anyway.
@@ -255,7 +256,7 @@ class LockRequest:
 class Waiter(LockRequest):
     """A lock request that can wait in the queue. All of its times are monotonic."""
 
-    __slots__ = ("due_us", "grace_us", "on_end", "parked", "probe_us", "since_us")
+    __slots__ = ("due_us", "grace_us", "keeps_place", "on_end", "parked", "probe_us", "since_us")
 
     def __init__(
         self,
@@ -268,6 +269,8 @@ class Waiter(LockRequest):
     ) -> None:
         super().__init__(entry, items, statement_id)
         self.parked = parked
+        self.keeps_place = False
+        """Whether it is no-wound, but younger no-wound requests queue behind it all the same (Y6)."""
         self.due_us = due_us
         """When the wait times out, or 0 if it never does."""
         self.grace_us = grace_us
@@ -359,6 +362,8 @@ class LockTable:
         due_us: int = 0,
         grace_us: int = 0,
         statement_id: int = 0,
+        *,
+        keeps_place: bool = False,
     ) -> bool:
         """Lock `items` for an ACTIVE entry and return True, or queue the request and return False.
 
@@ -374,6 +379,7 @@ class LockTable:
         if len(self.queue) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
         request = Waiter(entry, missing, parked, due_us, grace_us, statement_id)
+        request.keeps_place = keeps_place and entry.no_wound
         blocked = self._wound_conflicting(request) or self._older_waits(request)
         if blocked:
             self._enqueue(request)
@@ -381,7 +387,7 @@ class LockTable:
         else:
             self._grant(entry, missing)
         # A new waiter may let the holders that block it pass, and a holder that has passed may be wounded (K9).
-        if (self.queue and (grace_us or not blocked)) or len(self.wounded) != wounded_before:
+        if (self.queue and (grace_us or keeps_place or not blocked)) or len(self.wounded) != wounded_before:
             self.pump()
         return not blocked
 
@@ -452,7 +458,8 @@ class LockTable:
             if self._waits_conflict(waiter, request):
                 if entry.points or entry.spans:
                     for earlier in self.queue[passes_from : place + 1]:
-                        if earlier.grace_us and entry in self.holders(earlier):
+                        is_patient = earlier.grace_us or (entry.no_wound and earlier.keeps_place)
+                        if is_patient and entry in self.holders(earlier):
                             return
                     passes_from = place + 1
                 yield waiter
@@ -461,7 +468,7 @@ class LockTable:
         return bool(self.queue) and next(self.ahead_of(request), None) is not None
 
     def _waits_conflict(self, a: Waiter, b: LockRequest) -> bool:
-        return not (a.entry.no_wound and b.entry.no_wound) and a.wanted.conflicts(b.wanted)
+        return (a.keeps_place or not (a.entry.no_wound and b.entry.no_wound)) and a.wanted.conflicts(b.wanted)
 
     def _wound_conflicting(self, request: Waiter) -> bool:
         """Wound every younger ACTIVE holder of a conflicting lock (K3), and return whether any holder still blocks.

@@ -79,7 +79,7 @@ SNAPSHOTS: Final = "snapshots"
 SNAPSHOTS_SHARE: Final = 0.12
 APPLICATION: Final = "application"
 """The workload whose clients never retry (`txndb.sim.application`)."""
-APPLICATION_SHARE: Final = 0.0
+APPLICATION_SHARE: Final = 0.08
 YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
 """The values from which a seed picks `txndb.reader_yield_after` for its clients."""
 SQL_WORKLOADS: Final = (

@@ -78,6 +78,17 @@ class LockWaits:
     """Whether to wait for other such transactions instead of wounding them, as at READ COMMITTED and under snapshot
     isolation. Set it before the first request.
     """
+    changes_schema = False
+    """Whether the transaction changes a permanent object. Savepoints then keep its read locks (rule D11)."""
+    has_metadata_lock = False
+    """Whether it has ever requested a metadata lock (rule Y5)."""
+    requests_metadata_lock = False
+    is_shut_out = False
+    """Whether its statement waits for another transaction's metadata lock."""
+    is_repeated = False
+    """Whether the server runs the transaction again if it is aborted (rule K6)."""
+    has_given_up = False
+    """Whether a request for a metadata lock has reached the node's limit, after which DDL wounds younger users."""
     policy = WaitPolicy.BLOCK
     yield_policy = YieldPolicy.NEVER
     statement_id = 0
@@ -95,6 +106,11 @@ class LockWaits:
     def __init__(self, timeout_us: int) -> None:
         self.timeout_us = timeout_us
         """How long a request waits before it fails with 55P03, or 0 for no limit."""
+
+    @property
+    def releases_reads(self) -> bool:
+        """Whether a rollback to a savepoint releases locks, instead of keeping them in shared mode."""
+        return self.no_wound and not self.changes_schema
 
 
 class Claim(enum.IntEnum):

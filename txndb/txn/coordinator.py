@@ -165,6 +165,12 @@ class Transaction:
             return False
         return True
 
+    async def lock_writes(self) -> None:
+        """Lock all keys that the transaction has written, which the commit would otherwise do."""
+        for page in self.attempt.buffer.pages():
+            await self._locker.lock_for_write(sorted(page))
+            await asyncio.sleep(0)
+
     async def lock_span(self, start: bytes, end: bytes) -> None:
         await self._locker.lock_span(start, end)
 

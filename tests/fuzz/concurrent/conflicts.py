@@ -11,6 +11,7 @@ from tests.fuzz.concurrent.script import (
     CONTROL,
     DEADLOCK,
     LOCK_NOT_AVAILABLE,
+    READ_COMMITTED,
     REPEATABLE_READ,
     REPLY_DELAY_US,
     SERIALIZABLE,
@@ -24,6 +25,7 @@ from tests.fuzz.concurrent.script import (
 )
 
 UNCONFIRMED_DEADLOCK: Final = "two waiting statements deadlocked only in txndb"
+NEWER_TABLE: Final = "was created or rewritten after the statement began"
 
 
 def rivals(history: History, session: str, start_us: int, end_us: int) -> list[list[Event]]:
@@ -55,6 +57,10 @@ def cause_of_conflict(
         if all(_only_reads(event.step.sql) for event in transaction):
             return None  # It should have yielded (rule K10).
         return None if failed.reply.sqlstate == DEADLOCK else "a serializable transaction was aborted"
+    levels = {script.level_of(events[0].step.session) for events in (transaction, *others)}
+    if levels == {READ_COMMITTED} and failed.reply.sqlstate != DEADLOCK:
+        # Migrations abort nobody (rule Y5), but a function's snapshot may be older than its table (rule S3).
+        return "a function met a newer table" if NEWER_TABLE in failed.reply.message else None
     if any(map(is_migration, [transaction, *others])):
         return "a conflict with a migration aborted a transaction"
     if _meets_writer_of_reference_table(script, transaction, others):
@@ -62,7 +68,6 @@ def cause_of_conflict(
     if failed.reply.sqlstate != DEADLOCK:
         if "concurrent update" in failed.reply.message:
             return _cause_of_concurrent_update(oracle, script, history, failed, others)
-        levels = {script.level_of(events[0].step.session) for events in (transaction, *others)}
         return "a conflict with a serializable transaction aborted one" if SERIALIZABLE in levels else None
     _replay_until_failure(oracle, script, history, failed)
     if oracle.is_deadlocked():

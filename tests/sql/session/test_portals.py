@@ -280,7 +280,7 @@ def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
         session = await _session()
         revoked: list[bool] = []
 
-        async def revoke(txn: Any, held: Any) -> None:
+        async def revoke(txn: Any, held: Any, lock_timeout_us: int) -> None:
             revoked.append(held is lease)
 
         monkeypatch.setattr(session.services.leases, "revoke", revoke)

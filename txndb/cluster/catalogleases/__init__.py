@@ -9,6 +9,8 @@ becomes final. A DDL transaction ends the leases for what it changes as the last
    changed objects. Younger users are wounded. New users of those objects wait for a newer lease.
 3. It commits above every returned `used_ts` and every expiry not returned.
 
+No-wound users are not wounded, because a metadata lock has shut them out between steps 1 and 2 (Y5).
+
 The holders then acquire a lease on the new version, and carry over the transactions that use no changed object.
 DDL on a session's temporary objects takes these steps only with its own node (D12).
 
@@ -24,9 +26,10 @@ DDL on a session's temporary objects takes these steps only with its own node (D
 | `revoker` | takes the three steps above for a DDL on this node, with the help of `calls` and `waits` |
 | `holder` | serves the requests of DDL to this node |
 | `users` | finds, wounds and waits for the transactions that use a lease |
+| `requests`, `announced` | request this node's metadata locks, and make its statements wait for those of all nodes |
 | `compat` | revokes whole leases, as DDL does in cluster version 1 |
 
-Invariants (`validate` checks 1, 3, 7 and 8):
+Invariants (`validate` checks 1, 3 and 7 to 9):
 1. A lease is usable only once its acquisition is known to have committed. It is not usable for objects that it was
    ended for, or at all if its number was revoked (D3, D5).
 2. An object that a lease was ended for has no user left that could commit at or above `used_ts`: its users ended, were
@@ -42,7 +45,8 @@ Invariants (`validate` checks 1, 3, 7 and 8):
    that is proposed is not wounded (C3): by then every lease was returned or has expired.
 7. Two versions of a permanent object are never usable at the same timestamp: for those that a later version changes, a
    lease on an earlier version ends before the later one was first read.
-8. Every object that a read-write transaction has used is unchanged in its lease's current version (D9).
+8. Every look-up that a read-write transaction keeps has the same result in its lease's current version (D9, Y7).
+9. A READ COMMITTED transaction counts as a writer of every table of which it has buffered a row (Y7).
 
 Clocks only decide when to renew; safety rests on timestamps (D1). A DDL waits for an idle older transaction as for any
 lock holder, up to the lock timeout.

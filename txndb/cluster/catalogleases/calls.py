@@ -12,6 +12,8 @@ from txndb.cluster.catalogleases.messages import (
     ChangeNotice,
     InUseReply,
     LeasesReturned,
+    LockAnnouncement,
+    LockUsers,
     Revoke,
     encode_message,
 )
@@ -24,8 +26,8 @@ from txndb.txn.coordinator import Transaction
 ASK_AGAIN_US: Final = 300_000
 """A request is repeated if it gets no reply for this long."""
 
-Reply = InUseReply | LeasesReturned
-MakeRequest = Callable[[int], ChangeNotice | Revoke]
+Reply = InUseReply | LeasesReturned | LockUsers
+MakeRequest = Callable[[int], ChangeNotice | Revoke | LockAnnouncement]
 """Builds a request with the given id."""
 
 
@@ -54,10 +56,16 @@ class HolderCalls:
         self._count = 0
         self._pending: dict[int, PendingCall] = {}
 
+    async def ask(
+        self, holder: NodeId, make_request: MakeRequest, timeout_us: int = ASK_AGAIN_US
+    ) -> Reply | None:
+        """Send a request once, and return its reply, or None if none arrives in time."""
+        with self._open_call(holder, make_request) as call:
+            return await self._send(call, timeout_us)
+
     async def ask_for_older_users(self, holder: NodeId, make_request: MakeRequest) -> OlderUsers:
         """Ask a node once whether a transaction older than the DDL uses an object that the DDL changes."""
-        with self._open_call(holder, make_request) as call:
-            reply = await self._send(call)
+        reply = await self.ask(holder, make_request)
         if not isinstance(reply, InUseReply):
             return OlderUsers.UNKNOWN
         return OlderUsers.SOME if reply.older else OlderUsers.NONE
@@ -99,10 +107,10 @@ class HolderCalls:
         finally:
             del self._pending[request_id]
 
-    async def _send(self, call: PendingCall) -> Reply | None:
+    async def _send(self, call: PendingCall, timeout_us: int = ASK_AGAIN_US) -> Reply | None:
         """Send the request and return its reply, or None if none arrives in time."""
         if (
             call.holder != self._node.node
         ):  # this node's lease from before a restart has to expire (invariant 4)
             self._node.send_session(call.holder, call.payload)
-        return call.reply.result() if await wait_briefly(call.reply, ASK_AGAIN_US) else None
+        return call.reply.result() if await wait_briefly(call.reply, timeout_us) else None

@@ -6,27 +6,39 @@ Each transaction gets a *share* of the lease: a `UserLease`, which tracks the ca
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
+from functools import partial
 from typing import Final
 
 from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.acquirer import Acquirer
+from txndb.cluster.catalogleases.announced import AnnouncedLocks
 from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.installer import Installer
-from txndb.cluster.catalogleases.messages import InUseReply, LeasesReturned, decode_message
+from txndb.cluster.catalogleases.messages import (
+    InUseReply,
+    LeasesReturned,
+    LockAnnouncement,
+    LockUsers,
+    decode_message,
+    encode_message,
+)
+from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.cluster.catalogleases.revoker import Revoker
 from txndb.cluster.catalogleases.rows import lease_duration_us
 from txndb.cluster.catalogleases.shares import LatestUse, UserLease
 from txndb.cluster.catalogleases.table import NUMBER_MAX, LeaseTable
-from txndb.cluster.catalogleases.users import CHANGED, Users
+from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.role import NodeRole
 from txndb.errors import InternalError, RetryError
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.releases.versions import Since
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
-from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases
+from txndb.sql.catalog.leases import CHANGED, Age, CatalogLease, CatalogLoader, DirectLeases, Wait
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import load_catalog, read_version
+from txndb.sql.catalog.uses import Keys
 from txndb.txn.api import ReadView, Txn
 from txndb.txn.coordinator import Transaction
 
@@ -46,7 +58,9 @@ class NodeLeases:
         self._users = Users(node, self._table, self._latest_use)
         self._holder = Holder(node, self._users, self._acquirer)
         self._calls = HolderCalls(node)
-        self._revoker = Revoker(node, load, self._users, self._holder, self._calls)
+        self.announced = AnnouncedLocks(node, self._users)
+        self.requests = LockRequests(node, self.announced, self._calls)
+        self._revoker = Revoker(node, load, self._users, self._holder, self._calls, self.requests)
         self._historical = DirectLeases(self._installer.load_historical)
 
     # -- for sessions --------------------------------------------------------------------------------------
@@ -85,7 +99,7 @@ class NodeLeases:
             lease = self.cached(age)
             if lease is not None:
                 return lease
-            await self._acquirer.wait(age)
+            await self._acquirer.wait(self._priority(age))
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
         """Wait until the node's lease is renewed or replaced, and return the share with which the transaction
@@ -98,7 +112,7 @@ class NodeLeases:
         before = lease.held
         number = before.number
         while lease.held is before and before.number == number and self._table.current in (before, None):
-            await self._acquirer.wait(lease.age)
+            await self._acquirer.wait(self._priority(lease.age))
         if lease.age is None:
             renewed = await self.acquire(None, self._node.snapshot())
             assert isinstance(renewed, UserLease)
@@ -117,7 +131,17 @@ class NodeLeases:
             return
         version = await read_version(self._node.snapshot())
         while self._table.current is None or self._table.current.catalog.version < version:
-            await self._acquirer.wait(age)
+            await self._acquirer.wait(self._priority(age))
+
+    def _priority(self, age: Age | None) -> Age | None:
+        """Return the age with which a transaction waits for a lease (D6).
+
+        A no-wound transaction has no reason to wound the holder of the version row, unless DDL is waiting for it (Y6).
+        """
+        if age is None or self._node.version_in_use < Since.METADATA_LOCKS:
+            return age
+        waits = [attempt.waits for attempt in self._node.transactions.values() if attempt.age == age]
+        return None if any(own.no_wound and not own.blocked_ddl_ages for own in waits) else age
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
         """Return the catalog as of a historical view (S2)."""
@@ -133,23 +157,65 @@ class NodeLeases:
         if not isinstance(lease, UserLease) or lease.age is None:
             return
         lease.held.users.pop(lease, None)
+        if self.announced.waiters:
+            self.announced.leave(lease)
 
-    async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
+    # -- metadata locks ------------------------------------------------------------------------------------
+
+    @property
+    def lock_changes(self) -> int:
+        return self.announced.change_count
+
+    def obstacle(
+        self, lease: CatalogLease, lookups: Keys, *, may_write: bool, is_exact: bool = False
+    ) -> Wait | None:
+        """Return the wait for a metadata lock, if a no-wound statement with these look-ups needs one (Y5)."""
+        announced = self.announced
+        if not (announced.locks or announced.waiters):
+            return None
+        assert isinstance(lease, UserLease)
+        keys = lookups
+        if lease.lookups is not None and not is_exact:
+            keys = lease.lookups.running_keys(lookups, may_write=may_write)
+        return None if announced.admits(lease, keys) else partial(announced.wait, lease, keys)
+
+    def locked_ids(self) -> Collection[int]:
+        return self.announced.locked_ids
+
+    async def lock_metadata(self, txn: Txn, keys: Keys, lock_timeout_us: int, *, is_ddl: bool) -> None:
+        """Add keys to a transaction's metadata lock. If that takes too long, it wounds younger writers (Y5)."""
+        assert isinstance(txn, Transaction)
+        if is_ddl:
+            await self._revoker.lock_metadata(txn, keys, lock_timeout_us)
+        else:
+            await self.requests.request(txn, keys, lock_timeout_us, needs_all=False)
+        if txn.waits.has_given_up:
+            txn.waits.no_wound = False
+
+    def unlock_metadata(self, txn: Txn, kept: Keys) -> None:
+        assert isinstance(txn, Transaction)
+        self.requests.reduce(txn, kept)
+
+    async def revoke(self, txn: Txn, lease: CatalogLease, lock_timeout_us: int = 0) -> None:
         """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp (D2)."""
         if not isinstance(txn, Transaction):
             raise InternalError(
                 "cannot revoke catalog leases: expected a Transaction that this node coordinates, got "
                 f"{type(txn).__name__}"
             )
-        await self._revoker.revoke(txn, lease)
+        await self._revoker.revoke(txn, lease, lock_timeout_us)
 
     # -- for the node --------------------------------------------------------------------------------------
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
         """Handle a lease message from another node."""
         message = decode_message(payload)
-        if isinstance(message, InUseReply | LeasesReturned):
+        if isinstance(message, InUseReply | LeasesReturned | LockUsers):
             self._calls.on_reply(sender, message)
+        elif isinstance(message, LockAnnouncement):
+            users = self.announced.on_announcement(message)
+            if message.request:
+                self._node.send_session(sender, encode_message(users))
         else:
             self._holder.on_request(sender, message)
 
@@ -157,8 +223,10 @@ class NodeLeases:
         """Start a background renewal when one is due (D3).
 
         It is due when the lease is in use and half of its duration has passed, or when a DDL has ended the lease for
-        some objects.
+        some objects. This also renews and expires metadata locks.
         """
+        self.requests.on_time()
+        self.announced.on_time()
         if self._acquirer.is_stopped or not self._node.clock.time.is_confirmed:
             return
         self._table.forget_expired(self._node.clock.earliest())
@@ -204,6 +272,7 @@ class NodeLeases:
         self._table.validate()
         self._acquirer.validate()
         self._installer.validate()
+        self._users.validate()
         if self._table.current is not None:
             for user in self._table.current.users:
                 user.validate()

@@ -34,7 +34,10 @@ class Holder:
         if message.incarnation != self._node.incarnation:
             return  # the previous process acquired this lease, so it has to expire (invariant 4)
         if isinstance(message, ChangeNotice) and not message.last:
-            has_older = self._users.has_older(frozenset(message.uses), (message.age_ts, message.age_id))
+            age = message.age_ts, message.age_id
+            has_older = self._users.has_older(
+                frozenset(message.uses), age, takes_metadata_lock=message.takes_metadata_lock
+            )
             self._node.send_session(sender, encode_message(InUseReply(message.request, has_older)))
         elif (sender, message.request) not in self._in_progress:
             self._in_progress.add((sender, message.request))

@@ -24,6 +24,8 @@ class ChangeNotice(msgspec.Struct, frozen=True, array_like=True, tag=3):
     incarnation: int
     uses: list[LookupKey]
     last: bool
+    takes_metadata_lock: bool = False
+    """Whether no-wound users do not count as older, and the lease of the node's previous process does (Y5, Y8)."""
 
 
 class InUseReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -50,7 +52,35 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=1):
     incarnation: int
 
 
-Message = ChangeNotice | InUseReply | LeasesReturned | Revoke
+class LockAnnouncement(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """The state of a transaction's metadata lock (Y5). Without keys, it releases the lock. Since cluster version 18."""
+
+    request: int
+    """The id for a reply with `LockUsers`, or 0 if none is wanted."""
+    number: int
+    """Of two announcements of one lock, the later has the higher number."""
+    owner: bytes
+    age: tuple[Timestamp, bytes]
+    granted: list[LookupKey]
+    wanted: list[LookupKey]
+    is_withdrawn: bool
+    is_working: bool
+    """Whether the owner is running a statement (Y8)."""
+    in_cycle: tuple[bytes, ...]
+    """The attempts that both wait for the owner and are waited for, perhaps through others."""
+    deadlocked: tuple[bytes, ...]
+    """Those of them that hold wanted keys, if no change in the order of waiters can end the cycle."""
+
+
+class LockUsers(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """How many transactions of a node a request for a metadata lock waits for, and whether any of them is waiting."""
+
+    request: int
+    count: int
+    are_waiting: bool
+
+
+Message = ChangeNotice | InUseReply | LeasesReturned | Revoke | LockAnnouncement | LockUsers
 
 encode_message: Callable[[Message], bytes] = msgspec.msgpack.Encoder().encode
 decode_message: Callable[[bytes], Message] = msgspec.msgpack.Decoder(Message).decode

@@ -10,6 +10,7 @@ from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
 from txndb.cluster.catalogleases.holder import Holder
 from txndb.cluster.catalogleases.messages import ChangeNotice
+from txndb.cluster.catalogleases.requests import LockRequests
 from txndb.cluster.catalogleases.rows import (
     LeaseRow,
     is_own_lease,
@@ -26,8 +27,8 @@ from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import write_set
 from txndb.sql.catalog.store import log_changes, raise_version
+from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys
 from txndb.txn.api import ReadView
 from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
@@ -40,9 +41,16 @@ class Revoker:
     """Ends the catalog leases of all nodes on behalf of this node's DDL transactions, just before they commit."""
 
     def __init__(
-        self, node: NodeRole, load: CatalogLoader, users: Users, holder: Holder, calls: HolderCalls
+        self,
+        node: NodeRole,
+        load: CatalogLoader,
+        users: Users,
+        holder: Holder,
+        calls: HolderCalls,
+        locks: LockRequests,
     ) -> None:
         self._node = node
+        self._locks = locks
         self._load = load
         self._users = users
         self._holder = holder
@@ -50,16 +58,47 @@ class Revoker:
         self.waiting: set[Age] = set()
         """The DDL transactions that wait for leases to be returned. Their own leases need no renewal."""
 
-    async def revoke(self, ddl: Transaction, lease: CatalogLease) -> None:
+    async def lock_metadata(
+        self, ddl: Transaction, keys: Keys, lock_timeout_us: int, changes: Keys = NO_KEYS
+    ) -> None:
+        """Add keys to the DDL's metadata lock, unless it gives up waiting (Y5).
+
+        Before it blocks anybody, it waits out the leases of dead processes (Y8), and the older serializable users of
+        `changes`.
+        """
+        node = self._node
+        since_us = node.env.time.monotonic_us()
+        others = ObjectRevocation(
+            node, ddl, changes, users=self._users, holder=self._holder, calls=self._calls
+        )
+        others.takes_metadata_lock = True
+        while not ddl.waits.has_given_up:
+            await others.wait_for_older_users(since_us)
+            if await self._locks.request(ddl, keys, lock_timeout_us, needs_all=True):
+                return
+            if not ddl.waits.has_given_up:
+                await check_ddl_may_wait(node, ddl, since_us)
+
+    async def revoke(self, ddl: Transaction, lease: CatalogLease, lock_timeout_us: int = 0) -> None:
         """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp."""
         node = self._node
         revocation = self._new_revocation(ddl, lease)
         since_us = node.env.time.monotonic_us()
+        has_lock = False
+        if node.version_in_use >= Since.METADATA_LOCKS and lease.changes is not None:
+            await (
+                ddl.lock_writes()
+            )  # While it holds the version row, a wait would stop all lease renewals (Y6).
+            if not lease.is_private:
+                await self.lock_metadata(ddl, lease.changes, lock_timeout_us, lease.changes)
+                has_lock = not ddl.waits.has_given_up
         self.waiting.add(ddl.age)
         # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
         ddl.waits.grace_us = min(ddl.waits.grace_us, DEADLOCK_TIMEOUT_US)
         try:
-            await revocation.wait_for_older_users(since_us)
+            if not has_lock:
+                await revocation.wait_for_older_users(since_us)
+            since_us = node.env.time.monotonic_us()
             version = await raise_version(ddl)
             # From now on transactions may wait for this DDL to get a lease, which no probe finds (K9).
             ddl.waits.grace_us = 0
@@ -98,7 +137,7 @@ class Revoker:
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
-        if lease.uses(write_set(lease.catalog, newest)):
+        if lease.uses(changed_keys(lease.catalog, newest)):
             raise ddl.attempt.fail(
                 "a concurrent schema change affected an object that this transaction had read"
             )
@@ -114,6 +153,9 @@ class Revoker:
 
 class ObjectRevocation:
     """The steps by which one DDL ends the leases for the objects that it changes, and for no others (D9)."""
+
+    takes_metadata_lock = False
+    """See `ChangeNotice`."""
 
     def __init__(
         self,
@@ -174,7 +216,9 @@ class ObjectRevocation:
     async def _find_older_users(self, holder: NodeId, row: LeaseRow) -> OlderUsers:
         if not is_own_lease(self._node, holder, row):
             return await self._calls.ask_for_older_users(holder, partial(self._make_notice, row, last=False))
-        has_older = self._users.has_older(self._changes, self._ddl.age, local_ddl=self._ddl)
+        has_older = self._users.has_older(
+            self._changes, self._ddl.age, local_ddl=self._ddl, takes_metadata_lock=self.takes_metadata_lock
+        )
         return OlderUsers.SOME if has_older else OlderUsers.NONE
 
     def log_changes(self, version: int) -> None:
@@ -199,6 +243,7 @@ class ObjectRevocation:
             incarnation=row.incarnation,
             uses=sorted(self._changes, key=str),
             last=last,
+            takes_metadata_lock=self.takes_metadata_lock,
         )
 
 

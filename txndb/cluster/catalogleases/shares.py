@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from txndb.clock import Clock
 from txndb.errors import InternalError
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.uses import Use, changed_keys, qualified
+
+RENEWAL_MARGIN: Final = make_timestamp(100_000)
+"""A no-wound transaction waits for a renewal if less than this is left, since its commit takes time too."""
 
 
 class LatestUse:
@@ -103,12 +108,36 @@ class UserLease(CatalogLease):
         return self.held.confirmed_ts
 
     def _used_until(self, held: HeldLease) -> Timestamp:
-        ends = [end for use, end in held.ended.items() if self.uses((use,))]
+        ends = [held.ended[key] for key in self._held_keys() & held.ended.keys()]
         return min(held.not_after, min(ends, default=TIMESTAMP_MAX))
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the transaction has looked up any of these catalog keys, in this or an earlier version."""
-        return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
+        return not self._held_keys().isdisjoint(touched)
+
+    def _held_keys(self) -> set[LookupKey]:
+        noted = self.noted.union(*(noted for noted, _ in self.earlier))
+        lookups = self.lookups
+        if lookups is None:
+            return noted.union(*self.planned)
+        return lookups.kept_keys().union(lookups.noted_keys(noted), *map(lookups.running_keys, self.planned))
+
+    def close_noted(self) -> bool:
+        if self.earlier:
+            if not self.read_set_is_current():
+                return False
+            for noted, _ in self.earlier:
+                self.noted |= noted
+                noted.clear()
+        return not self.noted or super().close_noted()
+
+    def end_statement(self, *, has_cursors: bool) -> None:
+        super().end_statement(has_cursors=has_cursors)
+        if self.earlier and not has_cursors and self.lookups is not None and self.read_set_is_current():
+            self.earlier = ()  # Nothing is left that could look into an earlier version.
+
+    def has_run_out(self, newest_read_ts: int = 0) -> bool:
+        return max(self._latest_use.clock.latest(), newest_read_ts) > self.held.not_after - RENEWAL_MARGIN
 
     def is_unused(self) -> bool:
         return super().is_unused() and not any(noted for noted, _ in self.earlier)
@@ -126,6 +155,9 @@ class UserLease(CatalogLease):
         if self.age is None:
             latest = self._latest_use.clock.latest()
             return all(ended.get(use, latest) >= latest for use in uses)
+        if self.lookups is not None:
+            closed = {key for key, end in ended.items() if end == TIMESTAMP_MAX}
+            return closed >= uses & ended.keys() and self.uses(closed)
         return all(use not in ended or (ended[use] == TIMESTAMP_MAX and self.uses((use,))) for use in uses)
 
     def is_newest(self) -> bool:
@@ -142,7 +174,8 @@ class UserLease(CatalogLease):
 
     def read_set_is_current(self) -> bool:
         """Return whether no look-up in an earlier version found an object that has changed since."""
-        return all(noted.isdisjoint(changed) for noted, changed in self.earlier)
+        keys_of = frozenset if self.lookups is None else self.lookups.noted_keys
+        return all(changed.isdisjoint(keys_of(noted)) for noted, changed in self.earlier if noted)
 
     def note_use(self, at: Timestamp) -> None:
         if at > self._latest_use.recorded_ts:
@@ -181,7 +214,10 @@ class UserLease(CatalogLease):
         (invariant 8).
         """
         for uses, catalog in self.planned.items():
-            if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
+            if catalog is self.catalog:
+                continue
+            keys = uses if self.lookups is None else qualified(uses, Use.RUNNING)
+            if not keys.isdisjoint(changed_keys(catalog, self.catalog)):
                 raise InternalError(
                     f"catalog leases, invariant 8: transaction {self.age} switched from catalog version "
                     f"{catalog.version} to {self.version}, although an object that it had already used "

@@ -10,7 +10,7 @@ from txndb.cluster.catalogleases.shares import HeldLease, UserLease
 from txndb.errors import InternalError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import write_set
+from txndb.sql.catalog.uses import changed_keys
 
 NUMBER_MAX: Final = 1 << 62
 """A lease number above all real ones."""
@@ -91,7 +91,7 @@ class LeaseTable:
 
         Such transactions stay on the old lease, as do snapshot reads (S2).
         """
-        changed = write_set(before.catalog, after.catalog)
+        changed = changed_keys(before.catalog, after.catalog)
         for user in list(before.users):
             if not user.uses(changed):
                 user.move(after, changed)

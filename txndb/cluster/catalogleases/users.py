@@ -7,7 +7,7 @@ too, and must not wait for itself.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -15,14 +15,16 @@ from txndb.cluster.catalogleases.shares import HeldLease, LatestUse, UserLease
 from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import KEY_MAX, TABLES, decode_table_prefix, prefix_end
+from txndb.errors import InternalError
 from txndb.primitives.ids import Timestamp
-from txndb.sql.catalog.leases import Age
-from txndb.sql.catalog.readset import LookupKey, is_list
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.leases import CHANGED, Age
+from txndb.sql.catalog.readset import LookupKey, is_list, lookup_keys, writers_of
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 from txndb.txn.locks import yielding
 
-CHANGED: Final = "a schema change affected an object that the transaction uses"
 USERS_POLL_S: Final = 0.002
 BLOCKED_DDL_MAX: Final = 64
 """A transaction remembers about this many DDL transactions that have waited for it, to find deadlocks with them."""
@@ -54,24 +56,39 @@ class Users:
         self._latest_use = latest_use
 
     def has_older(
-        self, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
+        self,
+        objects: frozenset[LookupKey],
+        age: Age,
+        *,
+        local_ddl: Transaction | None = None,
+        takes_metadata_lock: bool = False,
     ) -> bool:
         """Return whether a running transaction that is older than the DDL uses one of these objects.
 
         The DDL waits for such a transaction, so one that has only read starts its delay for yielding (K10).
+        See `ChangeNotice` for `takes_metadata_lock`.
         """
         single_objects = _without_lists(objects)
         earliest = self._node.clock.earliest()
+        if takes_metadata_lock and self._latest_use.inherited_ts >= earliest:
+            return True
         older_ages = {
             user.age
             for lease in self._table.leases()
             for user in lease.users
             if user.age is not None
             and user.age < age
+            and not (takes_metadata_lock and user.no_wound)
             and user.uses(single_objects)
             and user.not_after >= earliest
         }
         return bool(self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), age, local_ddl))
+
+    def without_wounds(self) -> list[tuple[UserLease, Attempt]]:
+        """Return the no-wound transactions that can still commit."""
+        users = [user for lease in self._table.leases() for user in lease.users if user.no_wound]
+        attempts = {attempt.age: attempt for attempt in self._live_attempts()} if users else {}
+        return [(user, attempts[user.age]) for user in users if user.age is not None and user.age in attempts]
 
     def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
         """Return the age of the oldest user of these leases that has yet to send its commit."""
@@ -175,3 +192,28 @@ class Users:
             for attempt in self._node.transactions.values()
             if attempt.can_commit and attempt is not own
         ]
+
+    def validate(self) -> None:
+        """Raise `InternalError` if a transaction ignores changes of a table that it has written (invariant 9)."""
+        for user, attempt in self.without_wounds():
+            lookups = user.lookups
+            if lookups is None or lookups.runs_ddl or lookups.is_exact or not attempt.buffer.has_writes:
+                continue
+            for table in map(user.catalog.descriptors.get, _written_table_ids(attempt)):
+                if not isinstance(table, TableDesc) or table.strategy:
+                    continue
+                if not user.uses((writers_of(table.id), *lookup_keys(table))):
+                    raise InternalError(
+                        f'catalog leases, invariant 9: transaction {user.age} has written to "{table.name}", '
+                        "but does not count as one of its writers"
+                    )
+
+
+def _written_table_ids(attempt: Attempt) -> Iterator[int]:
+    start = TABLES
+    while (key := attempt.buffer.first_key(start, KEY_MAX)) is not None:
+        if (prefix := decode_table_prefix(key)) is None:
+            return
+        table_id, _, length = prefix
+        yield table_id
+        start = prefix_end(key[:length])

@@ -87,8 +87,17 @@ class Locking:
             raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self._time.monotonic_us()
         due_us = now_us + request.wait_us if request.wait_us else 0
+        keeps_place = (
+            request.keeps_place if isinstance(request, api.Scan) else isinstance(request, api.LockSpan)
+        )
         is_granted = self._locks.acquire(
-            entry, items, (handle, request), due_us, request.grace_us, request.statement_id
+            entry,
+            items,
+            (handle, request),
+            due_us,
+            request.grace_us,
+            request.statement_id,
+            keeps_place=keeps_place,
         )
         if self._locks.queue and self._readers.has_reader_with_delay():
             # A reader that gets its lock may obstruct the requests that are waiting already.

@@ -152,7 +152,7 @@ def _should_skip_span_lock(
 def on_lock_span(parts: Parts, request: api.LockSpan, handle: Handle) -> Reply:
     if (moved := parts.boundaries.check_span(request.start, request.end)) is not None:
         return moved
-    entry = parts.locking.open(request.txn, request.token)
+    entry = parts.locking.open(request.txn, request.token, no_wound=request.no_wound)
     if entry is None:
         return parts.locking.explain_loss(request.txn.attempt, request.start)
     entry.origins.add_span(request.statement_id, EXCLUSIVE, request.start, request.end)

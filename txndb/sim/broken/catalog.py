@@ -14,8 +14,10 @@ from txndb.cluster.catalogleases.users import Users
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.leases import CatalogLease
+from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.session.blocks import reference_tables
 from txndb.sql.session.blocks.catalog_use import CatalogUse
+from txndb.sql.session.ddl_attempts import DdlAttempt
 from txndb.txn.coordinator import Transaction
 
 _reuse_existing_lease = Installer._reuse_existing_lease
@@ -86,4 +88,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D9": [Variant(LeaseTable, "_carry_over", _carry_all_over)],
     "N9": [Variant(reference_tables, "with_next_versions", lambda base, own, written_ids: [])],
     "D10": [Variant(CatalogUse, "may_read_catalog", lambda self: True)],
+    "Y5": [Variant(Users, "without_wounds", lambda self: [])],
+    "Y6": [Variant(DdlAttempt, "_locks_for", lambda self, changed: {})],
+    "Y7": [Variant(StatementLookups, "kept_keys", lambda self: set().union(*self.of_ddl))],
+    "Y7-release": [Variant(UserLease, "end_statement", lambda self, has_cursors: None)],
 }

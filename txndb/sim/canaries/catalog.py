@@ -39,6 +39,7 @@ from txndb.sim.canaries.scenes import (
     TRUNCATING_RAFT,
     USUAL_RAFT,
     Scene,
+    migrating,
 )
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.network import NetworkOptions
@@ -576,6 +577,30 @@ CANARIES: Final = (
         "D10",
         "a catalog query reads its transaction's possibly outdated version",
         script="stories/D10_catalog_query",
+    ),
+    Canary(
+        "Y5",
+        "a metadata lock is granted although it has present users",
+        scene=migrating("add-column index"),
+        caught_by="checker of application",
+    ),
+    Canary(
+        "Y6",
+        "two changes of one object do not queue on its descriptor",
+        scene=migrating("partition"),
+        caught_by="checker of application",
+    ),
+    Canary(
+        "Y7",
+        "a statement that has written releases its look-ups like a query",
+        scene=migrating("check-not-valid"),
+        caught_by="invariant of the catalog leases",
+    ),
+    Canary(
+        "Y7-release",
+        "a finished query keeps its look-ups",
+        scene=migrating("backfill"),
+        caught_by="checker of application",
     ),
     Canary(
         "G1",

@@ -132,3 +132,11 @@ STREAM: Final = BACKGROUND.but(streams=True)
 SUBSCRIPTION: Final = BACKGROUND.but(subscribes=True)
 JOBS: Final = BACKGROUND.but("job", seconds=15.0)
 AT_REST: Final = BACKGROUND.but(seconds=0.1)
+
+
+def migrating(migrations: str) -> Scene:
+    """Return a scene in which two clients run only these migrations, beside an application that never retries."""
+    parameters = (("migrations", migrations), ("migrators", 2), ("think_s", 0.03))
+    return Scene(
+        "application", workload_parameters=parameters, clients=10, client_timeout_us=50_000_000, seconds=4.0
+    )

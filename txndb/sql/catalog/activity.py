@@ -11,6 +11,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.primitives.ids import RangeId
 from txndb.ranges.contention import Conflict
@@ -114,6 +115,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     """
     slots: dict[str, SlotUse] = {}
     is_walsender: bool = False
+    changes_schema: bool = False
+    """Whether the transaction has changed a permanent object, or holds a metadata lock."""
 
 
 class RowLocks(msgspec.Struct, frozen=True):
@@ -127,6 +130,29 @@ class RowLocks(msgspec.Struct, frozen=True):
     exclusive: bool
     blockers: tuple[bytes, ...] = ()
     conflict: Conflict | None = None
+
+
+class MetadataLock(msgspec.Struct, frozen=True):
+    """A metadata lock on one object, which shuts out its writers and perhaps its queries (rule Y5)."""
+
+    attempt: bytes
+    object_id: int
+    blocks_queries: bool
+    is_granted: bool
+
+
+class MetadataWait(msgspec.Struct, frozen=True):
+    """One attempt's wait for another because of a metadata lock."""
+
+    attempt: bytes
+    blocker: bytes
+    is_avoidable: bool
+    """Whether the wait only keeps the order of a queue, and can end without an error."""
+    is_request: bool
+    """Whether the lock's owner waits for a user, instead of a statement for the lock."""
+    object_id: int = 0
+    """An object that the statement needs, if one is known."""
+    writes: bool = False
 
 
 class MemoryUse(msgspec.Struct, frozen=True):
@@ -145,7 +171,9 @@ class ClusterActivity(msgspec.Struct):
     sessions: list[SessionState] = []
     locks: list[RowLocks] = []
     memory: list[MemoryUse] = []
-    """A node of an older release neither reports nor reads this."""
+    """A node of an older release neither reports nor reads this, or the following fields."""
+    metadata_locks: list[MetadataLock] = []
+    metadata_waits: list[MetadataWait] = []
 
     def by_attempt(self) -> dict[bytes, SessionState]:
         """Map the id of each running transaction attempt to its session."""
@@ -159,6 +187,9 @@ class ClusterActivity(msgspec.Struct):
             waiter = owners.get(lock.attempt)
             if waiter is not None and waiter.asking:  # an abandoned request stays in its queue
                 found[waiter.process_id] += [owners[a].process_id for a in lock.blockers if a in owners]
+        for wait in self.metadata_waits:
+            if wait.attempt in owners and wait.blocker in owners:
+                found[owners[wait.attempt].process_id].append(owners[wait.blocker].process_id)
         holders: dict[AdvisoryLock, list[int]] = defaultdict(list)
         for one in self.sessions:
             for held in one.advisory:
@@ -190,28 +221,58 @@ class ClusterActivity(msgspec.Struct):
 
         Wound-wait breaks every cycle, unless it has a wait for an advisory lock or a READ COMMITTED wait for a row. The
         victim is the transaction that began last among the latter, or else the advisory waiter with the highest process
-        id. Nodes of older releases choose the same victims.
+        id. Nodes of older releases choose the same victims. But a migration that waits for a row is chosen before them,
+        and a cycle through a request for a metadata lock is left to `deadlocked_users` (rule Y6).
         """
-        waits = self.waits()
+        waits = replace(
+            self, metadata_waits=[wait for wait in self.metadata_waits if not wait.is_request]
+        ).waits()
         by_attempt = sorted(self.by_attempt().items(), reverse=True)
-        candidates = [one.process_id for _, one in by_attempt if one.no_wound and one.asking]
+        candidates = [one.process_id for _, one in by_attempt if one.changes_schema and one.asking]
+        candidates += [one.process_id for _, one in by_attempt if one.no_wound and one.asking]
         candidates += sorted((one.process_id for one in self.sessions if one.wants), reverse=True)
+        shut_out = {wait.attempt for wait in self.metadata_waits if not wait.is_request}
+        candidates += [
+            one.process_id for attempt, one in by_attempt if one.changes_schema and attempt in shut_out
+        ]
         victims = []
         for process_id in candidates:
-            if _is_in_cycle(process_id, waits):
+            if process_id in _reached_from(process_id, waits):
                 victims.append(process_id)
                 waits[process_id] = []
         return victims
 
+    def in_cycle_with(self, first: SessionState) -> list[SessionState]:
+        """Return the sessions that `first` waits for and that wait for it, perhaps through others."""
+        waits = self.waits()
+        waiters: dict[int, list[int]] = defaultdict(list)
+        for process_id, blockers in waits.items():
+            for blocker in blockers:
+                waiters[blocker].append(process_id)
+        in_cycle = _reached_from(first.process_id, waits) & _reached_from(first.process_id, waiters)
+        return [one for one in self.sessions if one.process_id in in_cycle]
 
-def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
+    def deadlocked_users(self, requester: SessionState) -> tuple[bytes, ...]:
+        """Return the attempts that a request for a metadata lock waits for in a cycle of unavoidable waits.
+
+        Return none if a younger request is in that cycle, because that one has to break it (rule Y6).
+        """
+        unavoidable = [wait for wait in self.metadata_waits if not wait.is_avoidable]
+        cycle = {one.attempt for one in replace(self, metadata_waits=unavoidable).in_cycle_with(requester)}
+        requests = [wait for wait in unavoidable if wait.is_request and {wait.attempt, wait.blocker} <= cycle]
+        if any(wait.attempt > requester.attempt for wait in requests):
+            return ()
+        return tuple(wait.blocker for wait in requests if wait.attempt == requester.attempt)
+
+
+def _reached_from(first: int, waits: dict[int, list[int]]) -> set[int]:
     todo = list(waits[first])
     seen = set()
     while todo:
         if (one := todo.pop()) not in seen:
             seen.add(one)
             todo += waits[one]
-    return first in seen
+    return seen
 
 
 def _hash_of(text: str) -> int:

@@ -18,12 +18,17 @@ from txndb.errors import RetryError
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import load_catalog, raise_version, read_version
+from txndb.sql.catalog.uses import Keys
 from txndb.txn.api import ReadView, Txn
 
 Age = tuple[Timestamp, bytes]
+Wait = Callable[[int], Awaitable[None]]
+"""Waits until a statement may go on. Its argument is the session's lock timeout, or 0."""
 
 ANY_TIME_MIN = Timestamp(0)
+CHANGED = "a schema change affected an object that the transaction uses"
 
 
 class CatalogOutdatedError(RetryError):
@@ -41,9 +46,12 @@ class CatalogLease:
 
     __slots__ = (
         "_not_after",
+        "attempt",
         "catalog",
         "changes",
         "is_private",
+        "lookups",
+        "no_wound",
         "not_before",
         "noted",
         "planned",
@@ -73,6 +81,50 @@ class CatalogLease:
         """
         self.is_private = False
         """Whether those changes concern only the session's own temporary objects (rule D12)."""
+        self.no_wound = False
+        """Whether the transaction and DDL wait for each other (rule Y5). Only then is `attempt` set."""
+        self.attempt: bytes
+        self.lookups: StatementLookups | None = None
+        """At READ COMMITTED, the look-ups of earlier statements, which have left `planned` and `noted` (rule Y7)."""
+
+    def mark(self) -> tuple[int, int]:
+        """Return the size of the read set before a statement that may have to wait."""
+        return len(self.planned), 0 if self.lookups is None else len(self.lookups.of_ddl)
+
+    def forget_since(self, mark: tuple[int, int]) -> None:
+        """Remove the look-ups of a statement that has had no effect, so that nobody waits for it while it waits."""
+        plan_count, ddl_count = mark
+        while len(self.planned) > plan_count:
+            self.planned.popitem()
+        while self.lookups is not None and len(self.lookups.of_ddl) > ddl_count:
+            self.lookups.of_ddl.popitem()
+
+    def close_noted(self) -> bool:
+        """Move the look-ups of `noted` to `planned`, and return True, unless one of them is outdated."""
+        if self.noted:
+            self.planned[frozenset(self.noted)] = self.catalog
+            self.noted.clear()
+        return True
+
+    def end_statement(self, *, has_cursors: bool) -> None:
+        """At READ COMMITTED, keep of the running statement's look-ups only what rule Y7 demands."""
+        lookups = self.lookups
+        if lookups is None or not self.close_noted():
+            return
+        (lookups.of_writers if lookups.has_written else lookups.of_queries).update(self.planned)
+        if lookups.has_defined and lookups.is_exact:
+            lookups.of_ddl.update(self.planned)
+        if has_cursors:
+            lookups.of_cursors.update(self.planned)
+        else:
+            lookups.of_cursors.clear()
+        self.planned.clear()
+        lookups.may_write = lookups.has_written = False
+        lookups.is_exact = lookups.has_defined = lookups.runs_ddl = False
+
+    def has_run_out(self, newest_read_ts: int = 0) -> bool:
+        """Return whether the lease is at or near its expiry, so that a renewal is worth waiting for (rule Y8)."""
+        return False
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the transaction depends on any of these catalog look-ups."""
@@ -80,7 +132,8 @@ class CatalogLease:
 
     def is_unused(self) -> bool:
         """Return whether the transaction depends on no catalog look-up so far."""
-        return not (self.noted or any(self.planned))
+        lookups = self.lookups
+        return not (self.noted or any(self.planned) or (lookups and (lookups.of_ddl or lookups.of_writers)))
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Return whether a statement that depends on these catalog look-ups may run under this lease."""
@@ -160,7 +213,25 @@ class CatalogLeases(Protocol):
         commit above (rule D4). Otherwise it is 0.
         """
 
-    async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
+    @property
+    def lock_changes(self) -> int:
+        """How often the metadata locks that this node knows of have changed."""
+
+    def obstacle(
+        self, lease: CatalogLease, lookups: Keys, *, may_write: bool, is_exact: bool = False
+    ) -> Wait | None:
+        """Return the wait for a metadata lock, if a no-wound statement with these look-ups needs one (rule Y5)."""
+
+    def locked_ids(self) -> Collection[int]:
+        """Return the ids of the objects that any metadata lock has or wants."""
+
+    async def lock_metadata(self, txn: Txn, keys: Keys, lock_timeout_us: int, *, is_ddl: bool) -> None:
+        """Add keys to a transaction's metadata lock (rule Y5)."""
+
+    def unlock_metadata(self, txn: Txn, kept: Keys) -> None:
+        """Release all keys of a transaction's metadata lock but those that are `kept`."""
+
+    async def revoke(self, txn: Txn, lease: CatalogLease, lock_timeout_us: int = 0) -> None:
         """Increment the catalog version, as the last step before the DDL transaction that holds `lease` commits (rule
         D2).
 
@@ -176,6 +247,7 @@ class DirectLeases:
     """An implementation without leases: every transaction reads the version row. Catalogs are cached by version."""
 
     KEPT = 4
+    lock_changes = 0
 
     def __init__(self, load: CatalogLoader = load_catalog) -> None:
         self._load = load
@@ -217,7 +289,22 @@ class DirectLeases:
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
         """Do nothing, because the lock on the version row ends with the transaction."""
 
-    async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
+    def obstacle(
+        self, lease: CatalogLease, lookups: Keys, *, may_write: bool, is_exact: bool = False
+    ) -> Wait | None:
+        """Return None, because the lock on the version row takes the place of metadata locks."""
+        return None
+
+    def locked_ids(self) -> Collection[int]:
+        return ()
+
+    async def lock_metadata(self, txn: Txn, keys: Keys, lock_timeout_us: int, *, is_ddl: bool) -> None:
+        """Do nothing; see `obstacle`."""
+
+    def unlock_metadata(self, txn: Txn, kept: Keys) -> None:
+        """Do nothing; see `obstacle`."""
+
+    async def revoke(self, txn: Txn, lease: CatalogLease, lock_timeout_us: int = 0) -> None:
         """Increment the version row. Its exclusive lock waits for, or wounds, every transaction that uses the old
         version.
         """

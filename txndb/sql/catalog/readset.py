@@ -150,6 +150,15 @@ def referrers_of(table_id: int) -> str:
     return f"referrers {table_id}"
 
 
+def writers_of(relation_id: int) -> str:
+    """Return the key of statements that may write or lock a table's rows, or use a sequence's counter (rule Y5)."""
+    return f"writers: {relation_id}"
+
+
+def is_writers_key(key: LookupKey) -> bool:
+    return isinstance(key, str) and key.startswith("writers: ")
+
+
 def columns_of_type(owner_id: int) -> str:
     """Return the look-up key for listing the tables and types whose columns contain a given composite or row type."""
     return f"columns of type {owner_id}"

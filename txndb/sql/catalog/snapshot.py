@@ -643,12 +643,12 @@ def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
         if was is not None and role_attributes(was) != role_attributes(now):
             keys.add(attributes_of(was.id))
         if isinstance(was, TableDesc) and isinstance(now, TableDesc):
-            for relative in _affected_relatives(after, was, now):
+            for relative in affected_relatives(after, was, now):
                 keys.update(lookup_keys(relative))
     return frozenset(keys)
 
 
-def _affected_relatives(catalog: Catalog, was: TableDesc, now: TableDesc) -> Iterator[TableDesc]:
+def affected_relatives(catalog: Catalog, was: TableDesc, now: TableDesc) -> Iterator[TableDesc]:
     """Yield the parents or partitions that must also count as changed when a table changes from `was` to `now`.
 
     Statements on those tables depend on the change, although they never look up the changed table itself.

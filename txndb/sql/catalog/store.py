@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
@@ -71,6 +72,11 @@ CHANGE_LOG_IDS_MAX: Final = 10_000
 
 def descriptor_key(object_id: int) -> bytes:
     return _DESCRIPTOR + object_id.to_bytes(8, "big")
+
+
+def name_lock_key(name: object) -> bytes:
+    """Return a key that is never stored, but is locked by the statements that would create an object of this name."""
+    return SYSTEM + b"\x01name" + blake2b(repr(name).encode(), digest_size=12).digest()
 
 
 def descriptor_bytes(descriptor: Descriptor | None) -> int:

@@ -139,7 +139,9 @@ class LeasedCatalog(Protocol):
 
     base: Catalog | None
     lease: CatalogLease | None
-    uses_sequences: bool
+
+    def may_draw(self, sequence: SequenceDesc) -> bool: ...
+    async def wait_for_sequence(self, sequence: SequenceDesc) -> SequenceDesc: ...
 
 
 class RunningTransaction(Protocol):

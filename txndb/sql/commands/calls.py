@@ -73,8 +73,9 @@ async def _run(
         row = routines.call_procedure(found, params, may_commit=may_commit)
         return Result("CALL", columns, [tuple(row or [None] * len(columns))] if columns else [])
 
+    await block.catalog_use.expect_write()
     result = await routines.entered(
         session.context.exec_context(block, await block.catalog_use.current_catalog(), ()), work
     )
-    routines.call_stack.block.catalog_use.check_lease()
+    await routines.call_stack.block.catalog_use.confirm_lease()
     return result

@@ -44,6 +44,7 @@ async def set_constraints(
             deferred.of_all = node.deferred
             deferred.said.clear()
         if not node.deferred and deferred.waiting:
+            block.forbid_yield()
             await session.runner.materialize(block)  # triggers may write
             x = session.context.exec_context(block, catalog, ())
             await run_deferred_checks(x, found if node.names else None)

@@ -14,13 +14,13 @@ from txndb.sql.backup.template import copy_template
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
-from txndb.sql.commands.index_queue import wait_for_other_index_builds
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
-from txndb.sql.ddl.context import DdlOutcome
+from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
+from txndb.sql.executor.context import ExecContext
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -28,7 +28,8 @@ from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.blocks.block_state import ReadMode
-from txndb.sql.session.blocks.migrations import lock_discarded_rows
+from txndb.sql.session.blocks.migrations import discarded_tables, lock_discarded_rows
+from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
@@ -89,13 +90,16 @@ async def _ddl_in_block(
     read_mode = block.state.read_mode
     discards_rows = read_mode is not ReadMode.SERIALIZABLE and isinstance(node, ast.Truncate | ast.Drop)
     catalog_use = block.catalog_use
-    before = (
-        await catalog_use.tracking_catalog() if discards_rows or read_mode is ReadMode.ONE_SNAPSHOT else None
-    )
     outcome = await _ddl_in(session, node, source, block, params)
-    if before is not None and outcome.catalog is not None:
+    before = outcome.before
+    if outcome.catalog is not None:
+        assert catalog_use.base is not None and catalog_use.catalog is not None
+        discarded = discarded_tables(before, outcome.catalog) if discards_rows else []
+        locks = catalog_use.schema_locks()
+        keys = locks.missing_keys(catalog_use.base, catalog_use.catalog, [table.id for table in discarded])
+        await locks.shut_out(keys, catalog_use.lock_wait_us)
         if discards_rows:
-            await lock_discarded_rows(block.write_txn(outcome.tag), before, outcome.catalog)
+            await lock_discarded_rows(block.write_txn(outcome.tag), discarded)
         elif catalog_use.hidden_indexes is not None and not isinstance(node, ast.Refresh):
             # REFRESH is exempt, because it reads the snapshot.
             await catalog_use.hidden_indexes.after_own_build(before, outcome.catalog)
@@ -132,18 +136,25 @@ async def _ddl_in(
     block.write_txn(tag)
     catalog_use = block.catalog_use
     await catalog_use.catch_up()
-    await wait_for_other_index_builds(session, block, node, tag)
-    context = partial(ddl_context, session, block, tag)
-    c = await context()
-    fired = None
-    if (params or source.variables is not None) and isinstance(node, ast.CreateTableAs):
-        c.variables = source.variables
-        c.param_types = source.param_types
-        c.x.params = params
-    if c.catalog.has_functions and isinstance(node, ast.Truncate):
-        fired = await before_truncate(c, node)
+
+    async def run(attempt: DdlAttempt) -> tuple[DdlContext, DdlOutcome, ExecContext | None]:
+        context = partial(ddl_context, session, block, tag, attempt)
         c = await context()
-    outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
+        fired = None
+        if (params or source.variables is not None) and isinstance(node, ast.CreateTableAs):
+            c.variables = source.variables
+            c.param_types = source.param_types
+            c.x.params = params
+        if c.catalog.has_functions and isinstance(node, ast.Truncate):
+            fired = await before_truncate(c, node)
+            c = await context()
+        outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
+        await attempt.settle(c.catalog)
+        return c, outcome, fired
+
+    c, outcome, fired = await run_in_turn(
+        session.transactions, block, run, always_queues=_creates_index(node)
+    )
     if c.unfilled is not None:
         await copy_template(c, *c.unfilled, session.services.sequences, session.services.statistics.cache)
         outcome.catalog = c.catalog
@@ -151,14 +162,28 @@ async def _ddl_in(
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)
     if outcome.catalog is not None:
         assert catalog_use.catalog is not None
-        session.services.disk_reserve.check(c, node, catalog_use.catalog, outcome.catalog)
-        _count_definitions(session, block, outcome.catalog)
-        catalog_use.set_catalog(outcome.catalog)
+        catalog = outcome.catalog
+        if (
+            catalog.version != catalog_use.catalog.version
+        ):  # A function that it called has moved to a newer version.
+            catalog = catalog.rebased(outcome.before, catalog_use.catalog)
+        session.services.disk_reserve.check(c, node, catalog_use.catalog, catalog)
+        _count_definitions(session, block, catalog)
+        catalog_use.set_catalog(catalog)
     if outcome.catalog is not None or c.has_changed_large_objects:
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
         await run_after_checks(fired)
     return outcome
+
+
+def _creates_index(node: ast.Statement) -> bool:
+    """Bulk loaders create the indexes of one table at once, and expect them to queue at any isolation level."""
+    return isinstance(node, ast.CreateIndex) or any(
+        isinstance(action, ast.AddConstraint)
+        and isinstance(action.constraint, ast.PrimaryKey | ast.Unique | ast.Exclude)
+        for action in (node.actions if isinstance(node, ast.AlterTable) else ())
+    )
 
 
 def _count_definitions(session: Session, block: Block, catalog: Catalog) -> None:

@@ -10,14 +10,16 @@ The weaker modes lock one of two marker keys in the table's key span, which belo
 | SHARE | the second marker key and all rows, shared | writers |
 | SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | every other lock |
 
-Snapshot reads never wait for these locks, and nor do the cached reads of a reference table (rule N9). As with any lock,
-an older transaction may take it away by aborting the holder.
+Snapshot reads never wait for these locks, and nor do the cached reads of a reference table (rule N9). The modes that
+block writers first take a metadata lock (rule Y5). As with any lock, an older serializable transaction may take it away
+by aborting the holder.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
+from functools import partial
 
 from txndb.encoding.keys import encode_int, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
@@ -29,13 +31,16 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, MAINTAIN, SELECT, TRUNCATE, UPDATE
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.catalog.readset import writers_of
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Txn, scan_each
 
+_BLOCK_WRITERS = ("SHARE", "SHARE ROW EXCLUSIVE", "EXCLUSIVE", "ACCESS EXCLUSIVE")
 _USERS = encode_int(0)
 _MAINTAINER = encode_int(1)
 """The index ids of the two marker keys that the weaker lock modes lock. No real index has these ids."""
@@ -48,27 +53,45 @@ async def lock_tables(
         raise sql_error(
             SqlState.NO_ACTIVE_SQL_TRANSACTION, "LOCK TABLE can only be used in transaction blocks"
         )
+    await block.catalog_use.current_catalog()
     block.forbid_yield()
+    with block.txn.nowait_scope() if node.nowait and block.txn is not None else nullcontext():
+        await run_in_turn(
+            session.transactions, block, partial(_try_to_lock, session, node, block), is_ddl=False
+        )
+    return Result("LOCK TABLE")
+
+
+async def _try_to_lock(session: Session, node: ast.LockTables, block: Block, attempt: DdlAttempt) -> None:
+    """Lock the tables. A strong mode settles last, because DDL that it waits for must not wait for it (rule Y6)."""
     context = session.context
-    st = BindContext(
-        await block.catalog_use.tracking_catalog(), context.info, session.services.virtual, [], context.env
-    )
+    catalog_use = block.catalog_use
+    assert catalog_use.catalog is not None
+    catalog = attempt.tracking(catalog_use.catalog)
+    st = BindContext(catalog, context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
     if node.mode == "ACCESS SHARE":
-        return Result("LOCK TABLE")
+        await attempt.settle(catalog)
+        return
     txn = block.txn
     if txn is None or session.services.kv.version_in_use < Since.SPAN_LOCKS:
         where = "in a read-only transaction" if txn is None else "before all members run this release"
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
-    block.catalog_use.bypass_cache(
-        frozenset(table.id for table in tables if table.is_reference), writes=False
-    )
-    with txn.nowait_scope() if node.nowait else nullcontext():
-        for table in tables:
-            await _lock(txn, table, node.mode)
-    return Result("LOCK TABLE")
+    catalog_use.bypass_cache(frozenset(table.id for table in tables if table.is_reference), writes=False)
+    if node.mode in _BLOCK_WRITERS:
+        locks = catalog_use.schema_locks()
+        keys = locks.missing_keys(attempt.committed, catalog, [table.id for table in tables])
+        if node.mode != "SHARE":
+            await attempt.queue([table for table in tables if table.is_reference])
+        await locks.shut_out(keys, catalog_use.lock_wait_us, is_ddl=False)
+    elif node.mode == "ROW EXCLUSIVE":
+        catalog.note(writers_of(table.id) for table in tables)
+        await attempt.settle(catalog)
+    for table in tables:
+        await _lock(txn, table, node.mode)
+    await attempt.settle(catalog)
 
 
 def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:

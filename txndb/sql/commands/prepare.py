@@ -121,6 +121,8 @@ async def declare(
         )
     if node.name in session.queries.cursors or node.name in session.queries.portals:
         raise sql_error(SqlState.DUPLICATE_CURSOR, f'cursor "{node.name}" already exists')
+    if block is not None:
+        await block.catalog_use.expect_write()
     destination = ToCursor(node, syntax_bytes(source.text) + value_bytes(tuple(params)))
     made = await session.runner.run(inner_source(node, source), params, block, destination)
     made.persisted = block is None

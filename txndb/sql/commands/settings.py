@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 
 import msgspec
 
@@ -37,6 +38,7 @@ from txndb.sql.session.configuration.settings import (
     display_name,
     warn_if_misleading,
 )
+from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.parameters import DATABASE_VERSION_SETTINGS, TRANSACTION_PARAMETERS, FunctionParameters
@@ -135,7 +137,12 @@ async def alter_settings(
     value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
 
     async def change(used: Block) -> Result:
-        c = await ddl_context(session, used, tag)
+        used.write_txn(tag)
+        await used.catalog_use.catch_up()
+        return await run_in_turn(session.transactions, used, partial(try_change, used))
+
+    async def try_change(used: Block, attempt: DdlAttempt) -> Result:
+        c = await ddl_context(session, used, tag, attempt)
         c.needs("settings of databases and roles", node.pos)
         await store_template(c, node.database or "")
         owner, role_id = _owner(c, node)
@@ -157,6 +164,7 @@ async def alter_settings(
             kept.append(Setting(name.lower(), value, role_id))
         c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
         session.services.disk_reserve.check(c, node, c.x.catalog, c.catalog)
+        await attempt.settle(c.catalog)
         used.catalog_use.set_catalog(c.catalog)
         used.audited += (audit_line(session.context, source.text),)
         return Result(tag)

@@ -6,10 +6,10 @@ catalog at once. Other sessions see it after COMMIT, once the leases on the old 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -30,11 +30,12 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     TableDesc,
 )
-from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.key_versions import without_key_version
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
 from txndb.sql.catalog.templates import TemplateSnapshot
+from txndb.sql.catalog.uses import is_harmless
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.ddl.lookup import place_of
 from txndb.sql.executor.context import ExecContext
@@ -43,7 +44,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
-from txndb.txn.api import KV, Txn
+from txndb.txn.api import KV, ReadView, Txn
 
 T = TypeVar("T", bound=Owned)
 
@@ -55,6 +56,21 @@ class DdlNotice(msgspec.Struct, frozen=True):
     sqlstate: str
     message: str
     detail: str = ""
+
+
+class Concurrency(Protocol):
+    """A DDL statement's dealings with other transactions."""
+
+    committed: Catalog
+    """The catalog as other transactions see it."""
+
+    async def before_locking_rows(
+        self, catalog: Catalog, table_ids: Iterable[int], *, rewrites: bool = False
+    ) -> None:
+        """Shut out the writers of these tables or sequences, the first of which the statement changes (rule Y5).
+
+        `catalog` has the statement's changes so far. This may start the statement again.
+        """
 
 
 @dataclass(eq=False)
@@ -70,6 +86,7 @@ class DdlContext:
     env: EvalContext
     run_plan: Callable[[Plan, ExecContext], Awaitable[int]]
     """Runs a DML statement that is part of the DDL, and returns the number of rows that it wrote."""
+    concurrency: Concurrency
     changed: bool = False
     variables: Variables | None = None
     """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
@@ -197,6 +214,23 @@ class DdlContext:
                 SqlState.OBJECT_IN_USE, f'cannot {what} "{table.name}" because it has pending trigger events'
             )
 
+    def validation_view(self, table: TableDesc) -> ReadView | None:
+        """Return a snapshot in which to validate a constraint that `table` already has, or None to lock the rows.
+
+        If the table is as it was committed, all its writers enforce the constraint, and need not wait (rule Y5).
+        """
+        if self.kv.version_in_use < Since.METADATA_LOCKS or self.txn.snapshot is not None:
+            return None
+        committed = self.concurrency.committed.descriptors
+        parent_ids = [key.table_id for key in table.foreign_keys]
+        catalog = self.catalog.tracking(None)
+        related = [
+            one for parent_id in parent_ids for one in hierarchy_of(catalog, table_of(catalog, parent_id))
+        ]
+        if not all(is_harmless(committed.get(one.id), one) for one in (table, *related)):
+            return None
+        return self.txn.unlocked_view()
+
     def statement(self, catalog: Catalog | None = None) -> BindContext:
         """Return a new context for binding expressions as the current user."""
         made = BindContext(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
@@ -258,3 +292,5 @@ class DdlOutcome(msgspec.Struct):
     catalog: Catalog | None
     notices: list[DdlNotice]
     unbuilt: list[tuple[int, int]]
+    before: Catalog
+    """The catalog in which the statement began."""

@@ -304,4 +304,4 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     if context.cascaded:
         _report_cascades(context)
     catalog = context.catalog if context.changed else None
-    return DdlOutcome(tag, catalog, context.notices, context.unbuilt)
+    return DdlOutcome(tag, catalog, context.notices, context.unbuilt, before)

@@ -115,7 +115,7 @@ class CallStack:
             self._steps = 0
             wait(asyncio.sleep(0))
             if self.block.txn is not None:
-                self.block.catalog_use.check_not_ended()
+                wait(self.block.catalog_use.confirm_lease())
 
     def notice(self, severity: str, error: TxndbError) -> None:
         """Queue a notice for a RAISE below EXCEPTION level. Notices are buffered until the statement ends."""
@@ -174,7 +174,7 @@ class CallStack:
                 and (not found[2] or catalog_use.may_read_catalog())
             ):
                 return cast(T, found[0])
-            wait(catalog_use.renew())
+            wait(catalog_use.wait_until_usable())
 
     def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum:
         """Convert a value as an assignment to the target type does."""
@@ -263,11 +263,16 @@ class CallStack:
         return result
 
     def _check_not_in_use(self, before: Catalog, after: Catalog, what: str) -> None:
+        base = self.block.catalog_use.base
+        assert base is not None
         for running in self.running:
             if running.relations is None:
                 raise FeatureNotSupportedError(f"{what} is not supported in a function that DDL calls")
             for old in map(before.descriptors.get, running.relations):
-                if isinstance(old, TableDesc | ViewDesc) and after.descriptors.get(old.id) != old:
+                if not isinstance(old, TableDesc | ViewDesc):
+                    continue
+                # Another transaction's GRANT may have replaced the committed descriptor meanwhile.
+                if after.descriptors.get(old.id) not in (old, base.descriptors.get(old.id, old)):
                     raise in_use(what, old.name)
 
     def share_catalog(self) -> None:
@@ -343,7 +348,7 @@ class CallStack:
             except _CATCHABLE as error:
                 if isinstance(error, SessionTimeoutError) or not catches(error):
                     raise
-                self.block.catalog_use.check_lease()
+                wait(self.block.catalog_use.confirm_lease())
                 self.context.identity.redact_error(error)
                 mark = wait(transactions.rollback_to(block, UNNAMED))
                 self.share_catalog()
@@ -362,10 +367,11 @@ class CallStack:
         transactions = self.session.transactions
         queries = self.session.queries
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
-        self.block.catalog_use.check_lease()
+        wait(self.block.catalog_use.confirm_lease())
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())
         self.commits += commit
         self.block = transactions.open_implicit()
+        wait(self.block.catalog_use.expect_write())
         self.context.exec_context(self.block, self.catalog(), ())
         queries.cursors |= going_on
 

@@ -57,7 +57,7 @@ class SessionContext:
         """The session's entry in the admission control scheduler. `tenants.assign_tenant` sets the role or database
         that its processor time is charged to.
         """
-        self.sequences = SequenceState(services.sequences, info)
+        self.sequences = SequenceState(services.sequences, info, services.leases)
         self.locks = AdvisoryLocks(
             services.locks, services.notifications, info, self.holdings, lambda: self.timeouts.lock_us
         )

@@ -365,6 +365,8 @@ class Session:
         finally:
             spent_us = self.services.wall_us() - began_us
             end_statement(self.context, source, spent_us, () if result is None else (result,))
+            if block is not None:
+                self.transactions.release_lookups(result)
 
     async def _continue_by_key(self, pending: Pending, block: Block | None) -> Result:
         """Continue a statement by key that had to wait. If it gives up, the general executor runs it from the start."""
@@ -376,7 +378,7 @@ class Session:
             return await self.runner.run(
                 pending.source, pending.params, block, self.to_client.for_general_executor()
             )
-        block.catalog_use.check_lease()
+        await block.catalog_use.confirm_lease()
         return keyed_result(pending.source, keyed, outcome)
 
     def dispatch(
@@ -507,6 +509,7 @@ class Session:
                 prepared.count_in(self.holdings, self.services.syntax_charges)
         except TxndbError as error:
             raise await self.transactions.failed(error) from None
+        self.transactions.release_lookups()
         self.prepared.by_message[name] = prepared
         return prepared
 
@@ -683,7 +686,9 @@ class Session:
         if portal.block is not None and portal.block.state.has_failed:
             self.check_allowed_after_failure(source)
         if portal.readable:
-            return await self._read_more(portal, max_rows)
+            result = await self._read_more(portal, max_rows)
+            self.transactions.release_lookups()
+            return result
         if portal.done:
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, f'portal "{portal.name}" cannot be run anymore'

@@ -30,6 +30,7 @@ from txndb.errors import (
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.constraints.pending_checks import run_deferred_checks
+from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import WEAK_LEVELS, Block, SavepointMark
 from txndb.sql.session.configuration.timeouts import RetryDeadline
 from txndb.sql.session.context import SessionContext
@@ -179,6 +180,21 @@ class Transactions:
         self._stream_block = block
 
     # --- ending
+
+    def release_lookups(self, result: Result | None = None) -> None:
+        """Tell the open transaction that a client's statement has ended, or will with its stream of rows (rule Y7)."""
+        lease = None if self.current is None else self.current.catalog_use.lease
+        if lease is None or lease.lookups is None:
+            return
+        queries = self.queries
+        if result is not None and (stream := result.copy or result.rest) is not None:
+            stream.on_success = partial(self._end_stream, stream.on_success)
+        else:
+            lease.end_statement(has_cursors=bool(queries.cursors or queries.portals) and queries.any_running)
+
+    def _end_stream(self, on_success: Callable[[], None]) -> None:
+        on_success()
+        self.release_lookups()
 
     def leave(self, *, keep_settings: bool) -> Block:
         """Detach the current transaction for the caller to commit or roll back. This ends its queries and SET LOCAL."""
@@ -415,6 +431,7 @@ class Transactions:
             block.catalog_use.must_be_newest = number > 1
             if block.txn is not None:
                 age = block.txn.age
+                block.txn.waits.is_repeated = True
                 if self.autocommit_text:
                     self.context.label_locks(block, self.autocommit_text)
             try:

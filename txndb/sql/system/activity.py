@@ -7,6 +7,7 @@ from decimal import Decimal
 
 from txndb.sql.catalog.activity import AdvisoryLock, SessionState
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -26,6 +27,7 @@ def _may_watch(view: View, one: SessionState) -> bool:
 
 def pg_stat_activity(view: View) -> Iterator[Row]:
     blocking = view.info.survey.blocking()
+    awaiting_metadata = {wait.attempt for wait in view.info.survey.metadata_waits}
     for one in view.info.survey.sessions:
         known = _who(one) | {
             "usesysid": one.role_id,
@@ -40,6 +42,8 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
             wait = ("Client", "ClientRead")
         elif one.is_queued:
             wait = ("LWLock", "Admission")
+        elif one.attempt in awaiting_metadata:
+            wait = ("Lock", "relation")
         elif blocking[one.process_id]:
             wait = ("Lock", "tuple" if one.wants is None else "advisory")
         address, port = one.client or (None, -1)
@@ -66,13 +70,14 @@ def pg_stat_ssl(view: View) -> Iterator[Row]:
 
 
 def pg_locks(view: View) -> Iterator[Row]:
-    """List advisory locks, the tables in which each transaction holds locks, and the rows that it waits for."""
+    """List advisory and metadata locks, the tables in which each transaction holds locks, and its waits."""
     survey = view.info.survey
     for one in survey.sessions:
         yield from (_advisory(one, held, granted=True) for held in one.advisory)
         if one.wants is not None:
             yield _advisory(one, one.wants, granted=False)
     owners = survey.by_attempt()
+    yield from _metadata_locks(view, owners)
     for lock in dict.fromkeys(survey.locks):
         owner = owners.get(lock.attempt)
         if owner is None or (lock.blockers and not owner.asking):
@@ -84,6 +89,32 @@ def pg_locks(view: View) -> Iterator[Row]:
             "mode": modes[lock.exclusive],
             "granted": not lock.blockers,
         }
+
+
+def _metadata_locks(view: View, owners: dict[bytes, SessionState]) -> Iterator[Row]:
+    """Yield the locks of migrations, and the requests of the statements that wait for them."""
+    survey = view.info.survey
+    locks = [
+        (
+            lock.attempt,
+            lock.object_id,
+            "AccessExclusiveLock" if lock.blocks_queries else "ShareLock",
+            lock.is_granted,
+        )
+        for lock in survey.metadata_locks
+    ]
+    locks += [
+        (wait.attempt, wait.object_id, "RowExclusiveLock" if wait.writes else "AccessShareLock", False)
+        for wait in survey.metadata_waits
+        if not wait.is_request
+    ]
+    for attempt, object_id, mode, is_granted in dict.fromkeys(locks):
+        found = view.catalog.descriptors.get(object_id)
+        if attempt in owners and (found is not None or not object_id):
+            place = {"locktype": "relation", "relation": object_id}
+            if not isinstance(found, Relation):
+                place = {"locktype": "object", "objid": object_id or None}
+            yield _holder(owners[attempt]) | place | {"mode": mode, "granted": is_granted}
 
 
 def _holder(one: SessionState) -> dict[str, object]:

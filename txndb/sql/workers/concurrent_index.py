@@ -20,11 +20,15 @@ from txndb.sql.ddl.index_data.concurrent_index import IndexBackfill
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.configuration.timeouts import RetryDeadline
+from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
 
 STEP_ROWS: Final = 1024
 STEP_WAIT_US: Final = 50_000
+ROW_WAIT_US: Final = 800_000
+"""This is below the second after which a survey could take a writer for the victim of a deadlock with the build."""
 YOUNGER_US: Final = 3_600_000_000
 
 
@@ -83,17 +87,18 @@ class ConcurrentIndexBuild:
         while not done:
             if self._claim is not None:
                 self._claim.check()
-            done = await self._backfill_batch()
+            done = await self._backfill_batch(lock_wait_us)
             await asyncio.sleep(0)
         self._progress.phase = "index validation: scanning table"
         filled = self._backfill
         assert filled is not None
         counted = await filled.is_complete(self._session.services.kv.snapshot())
 
-        async def end(block: Block) -> bool:
-            c, backfill = await self._open(block)
+        async def end(block: Block, attempt: DdlAttempt) -> bool:
+            c, backfill = await self._open(block, attempt)
             complete = counted and backfill.table.primary.id == filled.table.primary.id
             backfill.end(c, complete=complete)
+            await attempt.settle(c.catalog)
             if complete:
                 block.catalog_use.set_catalog(c.catalog)
                 if self._claim is not None:
@@ -101,9 +106,12 @@ class ConcurrentIndexBuild:
             return complete
 
         self._progress.phase = "waiting for old snapshots"
-        return await self._transactions.autocommit(end, lock_wait_us=lock_wait_us)
+        return await self._transactions.autocommit(
+            lambda block: run_in_turn(self._transactions, block, partial(end, block)),
+            lock_wait_us=lock_wait_us,
+        )
 
-    async def _backfill_batch(self) -> bool:
+    async def _backfill_batch(self, lock_wait_us: int) -> bool:
         """Backfill one batch of rows, and return whether it was the last.
 
         The transaction pretends to be younger than every writer, so that it loses all lock conflicts and never aborts
@@ -111,7 +119,7 @@ class ConcurrentIndexBuild:
         progress.
         """
         if self._rows == 1:
-            done = await self._transactions.autocommit(self._step)
+            done = await self._backfill_one_row(lock_wait_us)
         else:
             young = make_timestamp(self._session.services.kv.clock.time.now_us() + YOUNGER_US)
             block = self._transactions.new_block(age=(young, self._session.process_id.to_bytes(8, "big")))
@@ -124,16 +132,32 @@ class ConcurrentIndexBuild:
         self._rows = min(2 * self._rows, STEP_ROWS)
         return done
 
-    async def _step(self, block: Block) -> bool:
+    async def _backfill_one_row(self, lock_wait_us: int) -> bool:
+        """Wait for a row, and give up the step's locks at intervals instead of wounding a writer (rule Y6)."""
+        deadline = RetryDeadline(lock_wait_us)
+        age = None
+        while True:
+            block = self._transactions.new_block(age=age)
+            age = block.write_txn("CREATE INDEX").age
+            block.limit_waits(ROW_WAIT_US, ROW_WAIT_US // 2)
+            try:
+                return await self._transactions.run_once(block, partial(self._step, no_wound=True))
+            except (RetryError, LockTimeoutError) as error:
+                deadline.check_deadline(error)
+
+    async def _step(self, block: Block, *, no_wound: bool = False) -> bool:
         c, backfill = await self._open(block)
+        c.txn.waits.no_wound = no_wound
         with c.maintaining(backfill.table):
             self._progress.rows_done, done = await routines_of(c.env).entered(
                 c.x, partial(backfill.step, c, self._rows), None
             )
         return bool(done)
 
-    async def _open(self, block: Block) -> tuple[DdlContext, IndexBackfill]:
-        c = await ddl_context(self._session, block, "CREATE INDEX")
+    async def _open(
+        self, block: Block, attempt: DdlAttempt | None = None
+    ) -> tuple[DdlContext, IndexBackfill]:
+        c = await ddl_context(self._session, block, "CREATE INDEX", attempt)
         table = c.catalog.by_id(self._progress.table_id)
         indexes = table.indexes if isinstance(table, TableDesc) else ()
         index = next((one for one in indexes if one.id == self._progress.index_id), None)

@@ -282,6 +282,7 @@ class Locker:
             wait_policy=attempt.waits.policy,
             grace_us=attempt.waits.grace_us,
             statement_id=attempt.waits.statement_id,
+            no_wound=attempt.waits.no_wound and self.gateway.version_in_use >= Since.METADATA_LOCKS,
         )
         response = await self.send(start, request, self.gateway.sender.deadline_us())
         self.record_spans(descriptor, attempt.expect(response, api.Values).token, [(start, end)])

@@ -23,16 +23,19 @@ from txndb.txn.gateway import Gateway
 from txndb.txn.routing import Sender
 
 
-async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
+async def downgrade_since(
+    gateway: Gateway, attempt: Attempt, mark: LockMark, *, is_unused: bool = False
+) -> None:
     """Weaken the locks taken since the savepoint `mark`, after a rollback to it (`Txn.downgrade_locks`).
 
-    Exclusive key locks become shared. At READ COMMITTED, the locks are released instead.
+    Exclusive key locks become shared. At READ COMMITTED, the locks are released instead, but in a migration only if
+    nothing that they protect has been used (rule D11).
     """
     if gateway.version_in_use < Since.LOCK_DOWNGRADES:
         return
     sender = gateway.sender
     footprint = attempt.footprint
-    releases = attempt.waits.no_wound
+    releases = attempt.waits.releases_reads or (is_unused and attempt.waits.no_wound)
     exclusive = footprint.undo_since(mark, EXCLUSIVE)
     shared = footprint.undo_since(mark, SHARED)
     keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
@@ -52,7 +55,7 @@ async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) ->
 async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
     """Implement `Txn.release_unused_locks`."""
     if attempt.waits.no_wound:
-        await downgrade_since(gateway, attempt, mark)
+        await downgrade_since(gateway, attempt, mark, is_unused=True)
         return
     footprint = attempt.footprint
     later_spans = footprint.spans[mark.spans :]

@@ -233,6 +233,7 @@ class LockingReader:
             grace_us=attempt.waits.grace_us,
             statement_id=attempt.waits.statement_id,
             yield_policy=attempt.waits.yield_policy,
+            keeps_place=attempt.waits.changes_schema or attempt.waits.has_metadata_lock,
             escalate=may_escalate and footprint.has_escalated(start, start, EXCLUSIVE),
         )
 

@@ -3,6 +3,9 @@
 A catalog look-up during planning makes the plan depend on the object, and DDL conflicts only with plans that depend on
 what it changes (rule D9). The functions here therefore look up, by id, every table that a foreign key check or action
 may touch, just to record the dependency. DDL on any other table does not affect the plan.
+
+Every table that a statement may write passes through `use_parents` or `use_children`, which also record the plan as
+one of its writers (rules Y5 and Y7).
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from txndb.sql.catalog import publications
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, parents_of, table_of
+from txndb.sql.catalog.readset import writers_of
 from txndb.sql.catalog.snapshot import Catalog
 
 
@@ -39,6 +43,7 @@ def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | No
 
     For an UPDATE, `changed` holds the assigned column positions, and only the foreign keys that they affect count.
     """
+    catalog.note((writers_of(table.id),))
     for key in table.foreign_keys:
         if changed is None or changed & {*tested_columns(table, key)}:
             _use_partitions(catalog, table_of(catalog, key.table_id))
@@ -55,6 +60,7 @@ def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | N
     Actions such as CASCADE are followed transitively. For an UPDATE, `changed` holds the assigned column positions, and
     nothing is looked up unless one of them is in a unique index.
     """
+    catalog.note((writers_of(table.id),))
     if changed is not None and not changed & keyed_columns(table):
         return
     seen = {table.id}

@@ -19,10 +19,14 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.query.inheritance import key_of
+from txndb.sql.binder.query.inheritance import is_append_rel, key_of
 from txndb.sql.binder.query.policies import lockable
 from txndb.sql.binder.scalar.expressions import BindsQueries
 from txndb.sql.binder.scope import Scope
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.catalog.readset import writers_of
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
 from txndb.sql.plan.logical import Apply, Distinct, Join, JoinKind, LockTarget, Logical, Project, Scan, Shared
@@ -126,9 +130,18 @@ def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
     return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
 
 
+def _note_as_writer(catalog: Catalog, scan: Scan) -> None:
+    """Locking a row counts as writing to its table (rule Y5)."""
+    table = catalog.descriptors.get(scan.table.id)
+    if isinstance(table, TableDesc):
+        tables = hierarchy_of(catalog.tracking(None), table) if is_append_rel(scan.table) else [table]
+        catalog.note(writers_of(one.id) for one in tables)
+
+
 def _with_locks(queries: BindsQueries, plan: Logical, wanted: Wanted) -> Logical:
     if isinstance(plan, Scan) and plan.columns[0].id in wanted:
         lock, policy = wanted[plan.columns[0].id]
+        _note_as_writer(queries.st.catalog, plan)
         lock = Lock.NONE if policy == "SKIP LOCKED" else lock
         return lockable(queries, replace(plan, lock=lock, wait_policy=policy))
     return plan.with_inputs(tuple(_with_locks(queries, one, wanted) for one in plan.inputs()))

@@ -18,7 +18,8 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.modify.targets import has_instead, view_as_table
 from txndb.sql.bridge import interruptible
-from txndb.sql.catalog.descriptors import ViewDesc, column_type
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc, column_type
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
 from txndb.sql.commands.copy.skipping import RowSkipper
@@ -65,17 +66,8 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     try:
         used.write_txn("COPY FROM")
         info = session.context.info
-        catalog = await used.catalog_use.tracking_catalog()
-        view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
-        table = (
-            view_as_table(view)
-            if isinstance(view, ViewDesc) and has_instead(view, "INSERT")
-            else find_table(catalog, info, node.table)
-        )
+        catalog, table, found = await _plan_insert(session, node, used)
         names = copied_columns(table, node)
-        insert = insert_statement(node.table, names, node.pos, with_defaults=node.options.default is not None)
-        key = f"COPY {node.table} ({', '.join(names)}){' DEFAULT' * (node.options.default is not None)}"
-        _, found = await session.planner.planned(Source(key, node=insert), used)
         if info.acl_checker(catalog).is_under_policies(table):
             raise FeatureNotSupportedError(
                 "COPY FROM not supported with row-level security", hint="Use INSERT."
@@ -100,6 +92,40 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             used.state.note_error(error)
             await used.rollback()
         raise
+
+
+async def _plan_insert(
+    session: Session, node: ast.Copy, block: Block
+) -> tuple[Catalog, TableDesc, Executable]:
+    """Plan the INSERT of a COPY. That may wait for a migration, after which the table can have other columns."""
+    assert node.table is not None
+    info = session.context.info
+    catalog_use = block.catalog_use
+    has_defaults = node.options.default is not None
+    while True:
+        catalog = await catalog_use.newest_catalog()
+        if not (catalog_use.lease and catalog_use.lease.no_wound):
+            catalog = await catalog_use.tracking_catalog()
+        view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
+        table = (
+            view_as_table(view)
+            if isinstance(view, ViewDesc) and has_instead(view, "INSERT")
+            else find_table(catalog, info, node.table)
+        )
+        names = copied_columns(table, node)
+        insert = insert_statement(node.table, names, node.pos, with_defaults=has_defaults)
+        key = f"COPY {node.table} ({', '.join(names)}){' DEFAULT' * has_defaults}"
+        try:
+            planned_in, found = await session.planner.planned(Source(key, node=insert), block)
+        except SqlError as error:
+            if (
+                error.code != SqlState.UNDEFINED_COLUMN
+                or (await catalog_use.current_catalog()).stamp is catalog.stamp
+            ):
+                raise
+        else:
+            if planned_in.stamp is catalog.stamp:
+                return catalog, table, found
 
 
 class CopyFrom:

@@ -271,6 +271,7 @@ async def each_row(
     The scan sees the transaction's own writes, and keeps the table's key spans locked, so that no row can be inserted
     without its index entry (rule D7). If `view` is given, the scan reads through it instead of the transaction.
     """
+    await c.concurrency.before_locking_rows(c.catalog, () if view else (codec.table.id,))
     view = view or c.txn
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
     for start, end in codec.primary.spans:
@@ -378,6 +379,7 @@ async def rewrite_table(
             await writer.write(entries.of(page))
             await asyncio.sleep(0)
 
+    await c.concurrency.before_locking_rows(c.catalog, (old.id,), rewrites=True)
     async with IndexWriter(c.kv, c.txn, new.locations) as writer:
         await each_row(c, source, fill)
         c.discard(old, *old.all_indexes)

@@ -19,10 +19,10 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
 from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.constraints.foreign_keys import Reference, are_alike, check_children
+from txndb.sql.executor.constraints.foreign_keys import Reference, are_alike, check_children, uncovered_rows
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.txn.api import Lock
+from txndb.txn.api import Lock, ReadView
 
 ACTIONS: Final = {
     None: "a",
@@ -82,10 +82,13 @@ async def add_foreign_key(
     return made
 
 
-async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> None:
+async def test_rows(
+    c: DdlContext, table: TableDesc, desc: ForeignKeyDesc, view: ReadView | None = None
+) -> None:
     """Raise 23503 if a row of the table has no referenced row.
 
-    This is a sort-merge join: the distinct keys of the rows are collected, and then looked up in key order.
+    This is a sort-merge join: the distinct keys of the rows are collected, and then looked up in key order. Both
+    tables are locked, unless they are read through `view`.
     """
     if not desc.enforced:
         return
@@ -100,14 +103,29 @@ async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> No
         referenced_keys.add_all(reference.places_of(rows_by_key, c.catalog))
 
     async def report_first_violation(rows: list[Row]) -> None:
-        await check_children((reference,), [], rows, c.x, catalog=c.catalog)
+        if view is None:
+            await check_children((reference,), [], rows, c.x, catalog=c.catalog)
+        elif orphans := await _orphans(c, reference, reference.rows_to_check([], rows), view):
+            raise reference.missing(orphans[0], c.env)
 
-    await each_row(c, TableCodec(table), report_first_violation if desc.has_period else collect_keys)
+    if view is None:
+        parents = hierarchy_of(c.catalog, parent) if parent.strategy else [parent]
+        await c.concurrency.before_locking_rows(c.catalog, [one.id for one in (table, *parents)])
+    await each_row(c, TableCodec(table), report_first_violation if desc.has_period else collect_keys, view)
     for keys in referenced_keys.sorted_pages():
-        if None in await c.txn.get(keys, Lock.SHARED):
-            await each_row(c, TableCodec(table), report_first_violation)
+        if None in await (view or c.txn).get(keys, Lock.SHARED):
+            await each_row(c, TableCodec(table), report_first_violation, view)
             return
         await c.x.yield_to_loop(len(keys))
+
+
+async def _orphans(c: DdlContext, reference: Reference, rows: list[Row], view: ReadView) -> list[Row]:
+    """Return child rows that have no parent in a snapshot."""
+    if reference.desc.has_period:
+        return await uncovered_rows(reference, rows, c.x, c.catalog, view)
+    rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
+    parents = await view.get(reference.places_of(rows_by_key, c.catalog))
+    return [row for row, parent in zip(rows_by_key.values(), parents, strict=True) if parent is None]
 
 
 def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:

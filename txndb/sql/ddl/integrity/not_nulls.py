@@ -24,9 +24,12 @@ from txndb.sql.ddl.index_data.index_columns import computing
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.parse import ast
+from txndb.txn.api import ReadView
 
 
-async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> None:
+async def refuse_nulls(
+    c: DdlContext, table: TableDesc, column: ColumnDesc, view: ReadView | None = None
+) -> None:
     """Raise 23502 if the column is NULL in any row."""
     values = {}
     if column.is_computed_on_read:
@@ -37,7 +40,7 @@ async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> N
         if any(row[column.position] is None for row in await complete(rows)):
             raise contains_nulls(table, column)
 
-    await each_row(c, TableCodec(table), look)
+    await each_row(c, TableCodec(table), look, view)
 
 
 def as_column_action(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> ast.AlterAction:
@@ -100,7 +103,7 @@ async def set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) 
         is_free = action.name and not not_null_column(c.catalog, table, action.name)
         constraint = NotNullDesc(action.name if action.name and is_free else "", action.no_inherit, is_local)
     if action.valid and not column.not_null:
-        await refuse_nulls(c, table, column)
+        await refuse_nulls(c, table, column, c.validation_view(table) if column.refuses_nulls else None)
     column = replace(column, not_null=column.not_null or action.valid, not_null_constraint=constraint)
     return with_stored_not_nulls(c.catalog, table.with_column(column))
 

@@ -46,6 +46,7 @@ from txndb.sql.ddl.relations.exclusions import add_exclusion, add_temporal_key
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
+from txndb.txn.api import ReadView
 
 # --- ADD
 
@@ -229,14 +230,14 @@ def violated(table: TableDesc, check: CheckDesc) -> Exception:
     )
 
 
-async def test_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> None:
+async def test_check(c: DdlContext, table: TableDesc, check: CheckDesc, view: ReadView | None = None) -> None:
     violating = violation_of(c, table, check)
 
     async def look(rows: list[Row]) -> None:
         if await c.x.call(violating, rows):
             raise violated(table, check)
 
-    await each_row(c, TableCodec(table), look)
+    await each_row(c, TableCodec(table), look, view)
 
 
 # --- VALIDATE, ALTER, RENAME
@@ -263,7 +264,12 @@ async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.Valid
         return table
     if not found.enforced:
         raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, "cannot validate NOT ENFORCED constraint")
-    await (test_check(c, table, found) if isinstance(found, CheckDesc) else test_rows(c, table, found))
+    view = c.validation_view(table)
+    await (
+        test_check(c, table, found, view)
+        if isinstance(found, CheckDesc)
+        else test_rows(c, table, found, view)
+    )
     return table.with_constraint(action.name, valid=True)
 
 

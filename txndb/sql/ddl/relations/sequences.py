@@ -119,7 +119,6 @@ async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
 async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
     """Give a sequence a new id and counter, so that no node uses values that it cached before."""
     made = replace(sequence, id=await c.new_ids(1))
-    sequence_state(c).follow_restart(sequence.id, made.id)
     c.txn.delete(sequence_key(sequence.id))
 
     def new_id(one: int) -> int:
@@ -128,6 +127,8 @@ async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
     table = c.catalog.by_id(sequence.owner_table_id)
     users: list[Descriptor] = c.catalog.dependents(sequence.id) + ([table] if table else [])
     c.apply([made, *(renumbered(one, new_id) for one in users)], [sequence.id])
+    await c.concurrency.before_locking_rows(c.catalog, (sequence.id,))
+    sequence_state(c).follow_restart(sequence.id, made.id)
     return made
 
 

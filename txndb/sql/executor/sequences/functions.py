@@ -11,10 +11,12 @@ from functools import partial
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.bridge import wait
+from txndb.sql.bridge import CannotWaitError, wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.uses import counter_keys
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.sequences.cache import Counter, SequenceCache
 from txndb.sql.functions.definition import CatalogFunction, added
@@ -24,8 +26,10 @@ from txndb.sql.types.core import BOOL, INT8, OID, RECORD, REGCLASS
 class SequenceState:
     """A session's access to sequences, and the values that its currval() and lastval() return."""
 
-    def __init__(self, cache: SequenceCache, info: SessionInfo) -> None:
+    def __init__(self, cache: SequenceCache, info: SessionInfo, leases: CatalogLeases) -> None:
         self.cache = cache
+        self.leases = leases
+        self._lock_changes = 0
         self._info = info
         self.current: dict[int, int] = {}
         self.last: int | None = None
@@ -46,7 +50,15 @@ class SequenceState:
             return self._replayed
         self._drawn = []
         self._replayed = 0
+        self._lock_changes = self.leases.lock_changes
         return None
+
+    def are_values_void(self) -> bool:
+        """Return whether a metadata lock has come or gone since the recorded values were drawn.
+
+        Their statement may then not have counted as a writer of its table, and must draw anew (rule Y11).
+        """
+        return bool(self._drawn) and self._lock_changes != self.leases.lock_changes
 
     def rewind(self, position: int = 0) -> None:
         """Make the next calls return the recorded sequence values from `position` on again, in the same order."""
@@ -70,7 +82,12 @@ class SequenceState:
     def nextval(self, sequence: SequenceDesc) -> int:
         drawn = self._drawn
         at = self._replayed
-        if drawn is not None and at < len(drawn) and drawn[at][0] == sequence.id:
+        if (
+            drawn is not None
+            and at < len(drawn)
+            and drawn[at][0] == sequence.id
+            and not self.are_values_void()
+        ):
             value: int | None = drawn[at][1]
         else:
             value = self.cache.cached_value(sequence)
@@ -124,10 +141,14 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
             raise sql_error(
                 SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a read-only transaction"
             )
-    if info.running is not None:
-        info.running.forbid_yield()
-        info.running.catalog_use.uses_sequences = True
-    return sequence
+    if info.running is None:  # The statement has not joined its batch yet.
+        if sequence.id in _state(context).leases.locked_ids():
+            raise CannotWaitError("a batched statement cannot wait for a change of its sequence")
+        context.catalog.note(counter_keys(sequence.id))
+        return sequence
+    info.running.forbid_yield()
+    catalog_use = info.running.catalog_use
+    return sequence if catalog_use.may_draw(sequence) else wait(catalog_use.wait_for_sequence(sequence))
 
 
 def _nextval(context: CatalogContext, oid: int) -> int:
@@ -158,7 +179,9 @@ def _lastval(context: CatalogContext) -> int:
 
 
 def _counter(context: CatalogContext, oid: int) -> Counter:
-    (counter,) = wait(_state(context).cache.read([_sequence(context, oid)]))
+    sequence = _sequence(context, oid)
+    context.catalog.note(counter_keys(sequence.id))
+    (counter,) = wait(_state(context).cache.read([sequence]))
     return counter
 
 

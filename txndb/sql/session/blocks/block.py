@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import SubscriptionDesc, TableDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.open_objects import NONE_OPEN, OpenObjects, after_rollback
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.uses import NO_KEYS, Keys
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
 from txndb.sql.executor.read_committed import StatementView
@@ -76,6 +77,8 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     settings: dict[str, StoredValue]
     local_settings: dict[str, StoredValue | None]
     definition_bytes: int
+    metadata_keys: Keys
+    writer_count: int
     open_objects: OpenObjects
     charge: Charge
 
@@ -190,6 +193,8 @@ class Block:
         if self.state.has_only_read and self.txn is not None:
             self.txn.forbid_yield()
             self.state.begin_writing()
+        if (lease := self.catalog_use.lease) is not None and lease.lookups is not None:
+            lease.lookups.has_written = True
 
     @property
     def has_yielded(self) -> bool:
@@ -363,7 +368,7 @@ class Block:
         try:
             if self.txn is not None:
                 await self.txn.check()
-            self.catalog_use.check_lease()
+            await self.catalog_use.confirm_lease()
         except (RetryError, UnavailableError) as check_error:
             return check_error
         return error
@@ -408,6 +413,8 @@ class Block:
                 now_us = self.services.scheduler.now_us
                 began_us = now_us()
                 if (lease := catalog_use.lease) is not None:
+                    if lease.no_wound:
+                        await catalog_use.await_renewal()
                     advisory_lease = self.advisory_lease
                     self.txn.commit_within(
                         lease if advisory_lease is None else CommitDeadline(lease, advisory_lease)
@@ -501,7 +508,13 @@ class Block:
         """Run SAVEPOINT. Raises 53200."""
         entry_count = len(settings.values) + len(settings.replaced) + len(self.deferred.said)
         size = SAVEPOINT_BYTES + len(name) + COPIED_ENTRY_BYTES * entry_count
+        lease = self.catalog_use.lease
+        if name and lease is not None:  # No earlier write may seem to follow a client's savepoint.
+            lease.end_statement(has_cursors=True)
+        schema_locks = self.catalog_use.locks
         mark = SavepointMark(
+            metadata_keys=NO_KEYS if schema_locks is None else schema_locks.keys,
+            writer_count=len(lease.lookups.of_writers) if lease and lease.lookups else 0,
             charge=holdings.charge(MemoryKind.SAVEPOINTS, size),
             definition_bytes=self.catalog_use.definitions.bytes
             if self.catalog_use.definitions is not None

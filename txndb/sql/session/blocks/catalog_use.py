@@ -2,7 +2,7 @@
 
 Invariants:
 1. All statements see the catalog version of one catalog lease, plus the transaction's own DDL (rule K6). A newer lease
-   may replace it if every object used so far is the same in both versions (rule D9).
+   may replace it if it changes nothing on which the transaction still relies (rules D9 and Y7).
 2. Once the transaction has yielded, it sees the catalog as of that snapshot (rule K10).
 3. A reference table that the transaction has locked or written is no longer read from the cache (rule N9).
 """
@@ -17,21 +17,27 @@ from txndb.errors import (
     InternalError,
     LockTimeoutError,
     RetryError,
+    sql_error,
 )
+from txndb.errors.sqlstate import SqlState
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.compat import with_older_spellings
-from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, TableDesc
-from txndb.sql.catalog.leases import ANY_TIME_MIN, CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, SequenceDesc, TableDesc
+from txndb.sql.catalog.leases import ANY_TIME_MIN, CHANGED, CatalogLease, CatalogOutdatedError, Wait
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
+from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys
+from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
+from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import ReadView, Snapshot, Span, Txn
@@ -47,6 +53,8 @@ class CatalogMark(Protocol):
     catalog: Catalog | None
     written_references: frozenset[int]
     definition_bytes: int
+    metadata_keys: Keys
+    writer_count: int
 
 
 class CatalogUse:
@@ -56,6 +64,7 @@ class CatalogUse:
     """
 
     __slots__ = (
+        "_obstacle",
         "_savepoints",
         "_services",
         "_state",
@@ -65,6 +74,7 @@ class CatalogUse:
         "hidden_indexes",
         "lease",
         "lock_wait_us",
+        "locks",
         "must_be_newest",
         "own_ddl",
         "snapshot",
@@ -109,6 +119,9 @@ class CatalogUse:
         """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
         self.lock_wait_us = 0
         self.yield_after_us = 0
+        self.locks: SchemaLocks | None = None
+        self._obstacle: Wait | None = None
+        """What the statement that was refused last has to wait for, if that is not a newer lease."""
 
     @property
     def _view(self) -> ReadView:
@@ -155,7 +168,16 @@ class CatalogUse:
     def _start_with(self, lease: CatalogLease) -> None:
         self.lease = lease
         self.catalog = self.base = lease.catalog
-        self.allow_yield()
+        txn = self.txn
+        if txn is None:
+            return
+        if not txn.waits.no_wound:
+            self.allow_yield()
+        elif self._services.kv.version_in_use >= Since.METADATA_LOCKS:
+            lease.no_wound = True
+            lease.attempt = txn.attempt_id
+            if self._state.read_mode is ReadMode.SNAPSHOT_PER_STATEMENT:
+                lease.lookups = StatementLookups()
 
     def start_at_once(self) -> Catalog | None:
         """Take the first catalog lease if the node holds one, and return its catalog."""
@@ -190,22 +212,34 @@ class CatalogUse:
             try:
                 self.use(frozenset(uses))
             except CatalogOutdatedError:
-                await self.renew()
+                await self.wait_until_usable()
             else:
-                return catalog.tracking(self.lease.noted) if self.lease is not None else catalog
+                return self._tracking_exactly(catalog)
+
+    def _tracking_exactly(self, catalog: Catalog) -> Catalog:
+        lease = self.lease
+        if lease is None:
+            return catalog
+        if lease.lookups is not None and not lease.lookups.is_exact:
+            lease.close_noted()
+            lease.lookups.is_exact = True
+        return catalog.tracking(lease.noted)
 
     async def tracking_catalog(self) -> Catalog:
         """Return the newest catalog, which records each look-up as a dependency of the transaction.
 
         This is for statements that cannot say in advance which objects they will look up.
         """
+        return self._tracking_exactly(await self.newest_catalog())
+
+    async def newest_catalog(self) -> Catalog:
+        """Return the newest catalog. The caller must see to it that its look-ups join the read set."""
         catalog = await self.current_catalog()
-        if self.lease is None:
-            return catalog
-        if not self.lease.is_newest():
+        lease = self.lease
+        if lease is not None and (not lease.is_newest() or (lease.no_wound and lease.has_run_out())):
             await self.renew()
             catalog = await self.current_catalog()
-        return catalog.tracking(self.lease.noted)
+        return catalog.tracking(None)
 
     async def catch_up(self) -> None:
         """Make the next statement see the temporary objects of all sessions as they are now, as DDL must (rule D12)."""
@@ -272,22 +306,91 @@ class CatalogUse:
 
     # --- checking statements against the lease
 
-    @property
-    def has_used_catalog(self) -> bool:
-        """Whether the transaction's read set has any catalog object, so that DDL might wait for it (rule D9)."""
-        return self.lease is not None and not self.lease.is_unused()
-
-    def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Return whether a plan that depends on the catalog look-ups `uses` is valid under the current lease.
+    def may_use(self, uses: Keys, plan: Plan | None = None) -> bool:
+        """Return whether a plan that depends on the catalog look-ups `uses` may run under the current lease.
 
         If so, record them in the lease, so that DDL on those objects conflicts with this transaction (rule D9).
+        Otherwise the caller must call `wait_until_usable`, and plan again.
         """
         lease = self.lease
-        if lease is not None and (uses not in lease.planned or lease.catalog is not self.base):
-            if lease.catalog is not self.base or not lease.may_use(uses):
+        if lease is None:
+            return True
+        self._obstacle = None
+        if lease.catalog is not self.base:
+            return False
+        if lease.no_wound:
+            return self._admit(lease, uses, plan)
+        if uses not in lease.planned:
+            if not lease.may_use(uses):
                 return False
             lease.planned[uses] = lease.catalog
         return True
+
+    def _admit(self, lease: CatalogLease, uses: Keys, plan: Plan | None) -> bool:
+        """Do the same for a no-wound transaction, which waits for metadata locks and renewals (rules Y5 and Y8)."""
+        may_write = plan is not None and (plan.locks or plan.may_write or plan.has_effects)
+        if uses not in lease.planned:
+            if not lease.may_use(uses) or lease.has_run_out():
+                return False
+            self._obstacle = self._services.leases.obstacle(lease, uses, may_write=may_write)
+            if self._obstacle is not None:
+                return False
+            lease.planned[uses] = lease.catalog
+        if plan is not None and may_write and (lookups := lease.lookups) is not None:
+            lookups.may_write = True
+            lookups.has_written |= plan.locks
+        return True
+
+    def may_keep(self, of_ddl: Keys, others: Keys) -> bool:
+        """Like `may_use`, for look-ups that are known to be current. Those `of_ddl` stay until the transaction ends."""
+        lease = self.lease
+        assert lease is not None
+        if lease.no_wound:
+            keys = of_ddl | (others if lease.lookups is None else lease.lookups.running_keys(others))
+            self._obstacle = self._services.leases.obstacle(lease, keys, may_write=False, is_exact=True)
+            if self._obstacle is not None:
+                return False
+        lease.planned[others] = lease.catalog
+        (lease.planned if lease.lookups is None else lease.lookups.of_ddl)[of_ddl] = lease.catalog
+        return True
+
+    def has_locks_for(self, executable: Executable) -> bool:
+        """Return whether a plan needs no further metadata or descriptor lock. Otherwise call `wait_until_usable`."""
+        if self.txn is None or self.lease is None:
+            return True
+        assert self.base is not None and self.catalog is not None
+        self._obstacle = self.schema_locks().needed_by(executable, self.base, self.catalog)
+        return self._obstacle is None
+
+    async def expect_write(self) -> None:
+        """Begin a cursor or a routine, which may still be running when the transaction waits to write (rule Y5)."""
+        await self.current_catalog()
+        if self.lease is not None and self.lease.lookups is not None:
+            self.lease.lookups.may_write = True
+
+    async def wait_until_usable(self) -> None:
+        """Wait for whatever has made a statement unusable."""
+        if not await self.wait_for_obstacle():
+            await self.renew()
+
+    async def wait_for_obstacle(self) -> bool:
+        """If a statement was refused because of a lock, wait for that, and return True."""
+        obstacle = self._obstacle
+        self._obstacle = None
+        if obstacle is None or self.txn is None:
+            return False
+        self.txn.waits.is_shut_out = True
+        try:
+            await obstacle(self.lock_wait_us)
+        finally:
+            self.txn.waits.is_shut_out = False
+        return True
+
+    def schema_locks(self) -> SchemaLocks:
+        assert self.txn is not None
+        if self.locks is None:
+            self.locks = SchemaLocks(self._services, self.txn)
+        return self.locks
 
     def may_read_catalog(self) -> bool:
         """Return whether a statement may read arbitrary catalog objects, as a query on pg_class does.
@@ -301,13 +404,32 @@ class CatalogUse:
             self.snapshot.fix()
         return True
 
-    def use(self, uses: frozenset[LookupKey]) -> None:
+    def use(self, uses: Keys, plan: Plan | None = None) -> None:
         """Record the catalog look-ups of a plan that is about to run, or of a statement whose planning failed.
 
-        Raise `CatalogOutdatedError` if they may be out of date. The caller must then call `renew` and plan again.
+        Raise `CatalogOutdatedError` if they may be out of date. The caller must then plan again, as for `may_use`.
         """
-        if not self.may_use(uses):
+        if not self.may_use(uses, plan):
             raise CatalogOutdatedError("the catalog changed before the statement ran")
+
+    async def confirm_lease(self) -> None:
+        """Like `check_lease`, but a no-wound transaction waits if its lease has merely expired (rule Y8)."""
+        try:
+            self.check_lease()
+        except RetryError:
+            await self.await_renewal()
+            self.check_lease()
+
+    async def await_renewal(self) -> None:
+        """If a no-wound transaction's lease has run out, wait until the node has renewed it."""
+        lease = self.lease
+        while (
+            lease is not None
+            and lease.no_wound
+            and self.txn is not None
+            and lease.has_run_out(self.txn.newest)
+        ):
+            await self._wait_for_lease(self._services.leases.renew(lease))
 
     def check_lease(self) -> None:
         """Raise a retryable error unless the catalog lease covers the data that was read. Call this before returning
@@ -340,7 +462,38 @@ class CatalogUse:
         """
         lease = self.lease
         if lease is not None and not lease.is_usable(0 if self.txn is None else self.txn.newest):
-            raise RetryError("the transaction outlived its catalog lease", hint="Retry the transaction.")
+            has_expired = lease.has_run_out(0 if self.txn is None else self.txn.newest)
+            message = "the transaction outlived its catalog lease" if has_expired else CHANGED
+            raise RetryError(message, hint="Retry the transaction.")
+
+    # --- sequences
+
+    def may_draw(self, sequence: SequenceDesc) -> bool:
+        """Return whether nextval or setval may use a sequence at once. Otherwise call `wait_for_sequence`."""
+        self.uses_sequences = True
+        lease = self.lease
+        if lease is None or not lease.no_wound:
+            return True
+        if lease.lookups is None or lease.lookups.runs_ddl:
+            lease.noted |= counter_keys(sequence.id)
+            return True
+        assert self.catalog is not None
+        return self.catalog.descriptors.get(sequence.id) is sequence and self.may_use(
+            counter_keys(sequence.id)
+        )
+
+    async def wait_for_sequence(self, sequence: SequenceDesc) -> SequenceDesc:
+        """Wait for DDL on a sequence, and return the sequence as it is then. RESTART gives it a new id."""
+        while True:
+            catalog = (await self.current_catalog()).tracking(None)
+            current = catalog.by_id(sequence.id) or catalog.relation(
+                sequence.database_id, sequence.name, sequence.schema_id
+            )
+            if not isinstance(current, SequenceDesc):
+                raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{sequence.name}" does not exist')
+            if self.may_draw(current):
+                return current
+            await self.wait_until_usable()
 
     # --- reference tables
 
@@ -373,10 +526,10 @@ class CatalogUse:
     def bypass_cache(self, table_ids: frozenset[int], *, writes: bool) -> None:
         """Begin a statement that locks rows of these reference tables, or that `writes` to one of them.
 
-        A writer will commit as DDL, which waits for older users. So they must be able to wound it.
+        A writer will commit as DDL. Without metadata locks, the older users that it waits for must be able to wound it.
         """
         self.uncached_references |= table_ids
-        if writes and self.txn is not None:
+        if writes and self.txn is not None and not (self.lease and self.lease.no_wound):
             self.txn.waits.no_wound = False
 
     def note_reference_write(self, table: TableDesc) -> None:
@@ -393,7 +546,7 @@ class CatalogUse:
         catalog = await self.current_catalog()
         assert self.base is not None
         tables = reference_tables.with_next_versions(
-            self.base, catalog.tracking(lease.noted), self.written_references
+            self.base, self._tracking_exactly(catalog), self.written_references
         )
         if tables:
             write_changes(txn, tables, ())
@@ -408,6 +561,8 @@ class CatalogUse:
             raise InternalError("DDL changed the catalog of a read-only transaction")
         self.catalog = catalog
         self.own_ddl = True
+        if self.lease is not None and self.lease.lookups is not None:
+            self.lease.lookups.has_defined = True
         self.mark_newer_facts()
 
     def must_lock_reads(self, plan: Plan) -> bool:
@@ -432,7 +587,7 @@ class CatalogUse:
     async def note_private_ddl(self, temporary_schema: str) -> None:
         """Before the commit, decide whether the transaction's DDL concerns only its own session (rule D12)."""
         if self.lease is not None and self._services.kv.version_in_use >= Since.PRIVATE_DDL:
-            catalog = (await self.current_catalog()).tracking(self.lease.noted)
+            catalog = self._tracking_exactly(await self.current_catalog())
             assert self.base is not None
             self.lease.is_private = is_private(self.base, catalog, temporary_schema)
 
@@ -450,6 +605,10 @@ class CatalogUse:
         if self.definitions is not None:
             self.definitions.resize(mark.definition_bytes, may_refuse=False)
         self.written_references = mark.written_references
+        if self.locks is not None:
+            self.locks.rollback_to(mark.metadata_keys)
+        if self.lease is not None and self.lease.lookups is not None:
+            self.lease.lookups.undo_writers(mark.writer_count)
 
     async def revoke_outdated_leases(self) -> None:
         """As the last step before the commit, revoke the leases that the transaction's changes outdate (rule D2)."""
@@ -457,13 +616,15 @@ class CatalogUse:
         await self._raise_reference_versions(self.txn, self.lease)
         if self.own_ddl:
             assert self.base is not None and self.catalog is not None
-            changes = write_set(self.base, self.catalog)
+            changes = changed_keys(self.base, self.catalog)
             self.lease.changes = with_older_spellings(self._services.kv.version_in_use, changes)
-            await self._services.leases.revoke(self.txn, self.lease)
+            await self.schema_locks().revoke_leases(self.lease, self.lock_wait_us)
 
     def release(self) -> None:
         """Release the lease, and the memory of the transaction's descriptors."""
-        self.definitions = None
+        self.definitions = self._obstacle = None
+        if self.locks is not None:
+            self.locks.release()
         if self.lease is not None:
             # `check_lease` has noted a snapshot's timestamp.
             self._services.leases.release(self.lease, ANY_TIME_MIN)

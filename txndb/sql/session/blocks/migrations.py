@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.plan.physical import Plan
 from txndb.txn.api import Txn
 
 
@@ -38,6 +39,12 @@ def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
     return altered
 
 
+def altered_tables_read(committed: Catalog, own: Catalog, plan: Plan) -> list[int]:
+    """Return the ids of those of them that a plan itself reads. The plans of its functions count separately."""
+    read_ids = plan.relations if plan.scanned_tables is None else plan.scanned_tables
+    return sorted(altered_tables(committed, own).intersection(read_ids))
+
+
 def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
     """Whether the transaction's catalog, `own`, has added this foreign key, or has changed the table that it
     references, for example by adding a partition.
@@ -52,15 +59,23 @@ def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_k
     return any(parent.id in altered for parent in hierarchy_of(own, table_of(own, foreign_key.table_id)))
 
 
-async def lock_discarded_rows(txn: Txn, old: Catalog, new: Catalog) -> None:
+def discarded_tables(old: Catalog, new: Catalog) -> list[TableDesc]:
+    """Return the permanent tables that a statement has truncated or dropped, as they were."""
+    return [
+        before
+        for before, after in new.changes_since(old)
+        if isinstance(before, TableDesc)
+        and not old.tracking(None).is_temporary(before)
+        and (not isinstance(after, TableDesc) or after.primary.id != before.primary.id)
+    ]
+
+
+async def lock_discarded_rows(txn: Txn, tables: list[TableDesc]) -> None:
     """Lock all rows of the tables that a statement has truncated or dropped, to block their writers.
 
     The transaction may go on to refill such a table from a snapshot of other tables. Without the lock, rows that were
     written after that snapshot would be discarded and not replaced.
     """
-    for before, after in new.changes_since(old):
-        if not isinstance(before, TableDesc) or old.tracking(None).is_temporary(before):
-            continue
-        if not isinstance(after, TableDesc) or after.primary.id != before.primary.id:
-            for start, end in before.row_location.spans:
-                await txn.lock_span(start, end)
+    for table in tables:
+        for start, end in table.row_location.spans:
+            await txn.lock_span(start, end)

@@ -14,6 +14,7 @@ from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.uses import is_harmless
 from txndb.sql.executor.references.view import ReferenceView
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import ReadView
@@ -75,7 +76,11 @@ def with_next_versions(base: Catalog, own: Catalog, written_ids: Collection[int]
 
     `own` is the transaction's catalog, and `base` is the catalog without its DDL.
     """
-    altered_ids = [after.id for before, after in own.changes_since(base) if before and after]
+    altered_ids = [
+        after.id
+        for before, after in own.changes_since(base)
+        if before and after and not is_harmless(before, after)
+    ]
     tables = map(own.by_id, sorted({*written_ids, *altered_ids}))
     return [
         replace(table, reference_version=table.reference_version + 1)

@@ -85,7 +85,7 @@ class RetryDeadline:
     def __init__(self, lock_wait_us: int) -> None:
         self._until_s = asyncio.get_running_loop().time() + lock_wait_us / 1e6 if lock_wait_us else math.inf
 
-    def check_deadline(self, conflict: RetryError) -> None:
+    def check_deadline(self, conflict: RetryError | LockTimeoutError) -> None:
         """Raise `LockTimeoutError`, with the detail of the latest conflict, if the deadline has passed."""
         if asyncio.get_running_loop().time() >= self._until_s:
             raise LockTimeoutError(detail=conflict.detail) from None

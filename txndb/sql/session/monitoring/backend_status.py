@@ -127,6 +127,7 @@ class BackendStatus:
             report.attempt = txn.attempt_id
             report.age = txn.age[0]
             report.no_wound = txn.no_wound
+            report.changes_schema = txn.waits.has_metadata_lock or (txn.no_wound and txn.waits.changes_schema)
             report.asking = txn.waits.pending_request
             report.blocked_ddl_ages = txn.waits.blocked_ddl_ages
             report.blocked_ddl_age = (0, *report.blocked_ddl_ages)[-1]
@@ -151,8 +152,13 @@ class BackendStatus:
         locks = self._context.locks
         if locks.wanted is not None:
             return PatientWait(b"", locks.wait_number) if txn is not None or locks.holds_any else None
-        if txn is not None and txn.no_wound and txn.waits.pending_request:
-            return PatientWait(txn.attempt_id, txn.waits.pending_request)
+        if txn is None:
+            return None
+        waits = txn.waits
+        if waits.pending_request and (txn.no_wound or waits.has_metadata_lock):
+            return PatientWait(txn.attempt_id, waits.pending_request)
+        if waits.is_shut_out and waits.has_metadata_lock:  # Two owners of locks may wait for each other.
+            return PatientWait(txn.attempt_id, 0)
         return None
 
     def fail_wait(self, error: TxndbError) -> None:
@@ -173,9 +179,10 @@ class BackendStatus:
         if block is None or block.txn is None:
             return None
         request_number = block.txn.waits.pending_request
-        if request_number or (
+        is_committing_ddl = (
             block.catalog_use.lease is not None and block.catalog_use.lease.changes is not None
-        ):  # DDL is committing.
+        )
+        if request_number or is_committing_ddl or block.txn.waits.requests_metadata_lock:
             return PendingWait(began_us, block.txn.attempt_id, request_number)
         return None
 

@@ -1,4 +1,5 @@
-"""Tells the client of a statement that has waited a second which idle transaction it is waiting for.
+"""Tells the client of a statement that has waited a second which idle transaction it is waiting for. A migration is
+told of a busy one too.
 
 Statements have no timer for this. Once a second, the node looks for sessions with an unanswered lock request, and
 watches only those. Other nodes are asked only about a statement that is a second old and makes no progress.
@@ -57,8 +58,24 @@ def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
     idle_blockers = _idle_blockers(survey, now_us)
     for session, wait in stuck.items():
         blocker = idle_blockers.get(session.process_id)
-        if blocker is not None and session.unexplained_wait() == wait:
-            session.explain_wait(_notice_about(blocker))
+        notice = _notice_for_migration(wait.attempt, survey) if blocker is None else _notice_about(blocker)
+        if notice is not None and session.unexplained_wait() == wait:
+            session.explain_wait(notice)
+
+
+def _notice_for_migration(attempt: bytes, survey: ClusterActivity) -> Notice | None:
+    """Name the oldest transaction that a request for a metadata lock waits for, although that one is not idle."""
+    sessions = survey.by_attempt()
+    blockers = [
+        wait.blocker for wait in survey.metadata_waits if wait.attempt == attempt and wait.blocker in sessions
+    ]
+    if not blockers:
+        return None
+    message = (
+        f"waiting for process {sessions[min(blockers)].process_id}, which uses an object that is to be locked"
+    )
+    hint = "Its statement is in pg_stat_activity. Setting lock_timeout limits such waits."
+    return Notice("NOTICE", SqlState.SUCCESSFUL_COMPLETION, message, "", hint)
 
 
 def _idle_blockers(survey: ClusterActivity, now_us: int) -> dict[int, SessionState]:

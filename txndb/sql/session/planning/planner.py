@@ -82,8 +82,11 @@ def may_run(executable: Executable, block: Block) -> bool:
     """Return whether a plan may run under the transaction's current catalog lease. If so, record the plan's catalog
     look-ups as dependencies of the transaction.
     """
-    return block.catalog_use.may_use(executable.uses) and (
-        not executable.reads_catalog or block.catalog_use.may_read_catalog()
+    catalog_use = block.catalog_use
+    if (catalog_use.own_ddl or executable.locked_references) and not catalog_use.has_locks_for(executable):
+        return False
+    return catalog_use.may_use(executable.uses, executable.plan) and (
+        not executable.reads_catalog or catalog_use.may_read_catalog()
     )
 
 
@@ -239,13 +242,18 @@ class Planner:
             catalog = catalog_use.bound() or await catalog_use.current_catalog()
             if adapt is not None:
                 catalog = await interruptible(partial(adapt, catalog))
+            lease = catalog_use.lease
+            mark = lease.mark() if lease is not None and lease.no_wound else None
             try:
                 executable = await interruptible(partial(self.executable, catalog, source, block))
                 if not may_run(executable, block):
                     raise CatalogOutdatedError("the catalog may have changed before the statement ran")
                 return catalog, executable
             except CatalogOutdatedError:
-                await catalog_use.renew()
+                if lease is not None and mark is not None:
+                    lease.forget_since(mark)
+                    self._context.info.running = block  # Surveys must see who waits.
+                await catalog_use.wait_until_usable()
 
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """Return the cached or newly compiled plan of a query or DML statement.
@@ -256,9 +264,8 @@ class Planner:
         executable = self.valid_plan(catalog, source)
         if executable is None:
             plan, uses, bind_context = self._plan(catalog, source, block)
-            block.catalog_use.use(
-                uses
-            )  # Compiling can fail too, and must not do so because of an outdated catalog.
+            # Compiling can fail too, and must not do so because of an outdated catalog.
+            block.catalog_use.use(uses, plan)
             untracked = bind_context.catalog.tracking(None)
             # A routine chooses the parameters' types by the fields that its row variables have.
             for type_ in plan.param_types:
@@ -274,7 +281,7 @@ class Planner:
         if executable.plan.wants_constants and source.literals:
             source.restore_literals(self._services, executable.plan.wants_constants)
             return self.executable(catalog, source, block)
-        block.catalog_use.use(executable.uses)
+        block.catalog_use.use(executable.uses, executable.plan)
         # A cached plan needs the catalog too, because its literals may name relations.
         self._context.use_catalog(catalog, block)
         return executable

@@ -45,6 +45,13 @@ class OpenQueries:
         """
         return bool(self.cursors) or any(portal.readable for portal in self.portals.values())
 
+    @property
+    def any_running(self) -> bool:
+        """Whether the query of a cursor or a portal may still read rows."""
+        return any(not cursor.persisted for cursor in self.cursors.values()) or any(
+            portal.stream is not None and not portal.done for portal in self.portals.values()
+        )
+
     def close_portal(self, name: str) -> None:
         """Close the portal or cursor with this name, if there is one."""
         if not name:

@@ -159,7 +159,7 @@ class Execution:
                 if isinstance(error, ERRORS_WITHOUT_DATA) and not isinstance(error, LockTimeoutError):
                     raise
                 leave_shortcut(context, Shortcut.SET, error)
-            await self._undo(mark, savepoint)
+            await self.undo(mark, savepoint)
             await txn.release_unused_locks(savepoint.locks)
             return None
 
@@ -174,12 +174,12 @@ class Execution:
             try:
                 return await work(self.exec_context)
             except RestartStatementError:
-                await self._undo(mark, savepoint)
+                await self.undo(mark, savepoint)
             self.exec_context.restart()
             if isinstance(self.exec_context.view, StatementView):
                 self.exec_context.view.restart()
 
-    async def _undo(self, mark: StatementMark, savepoint: SavepointMark | None) -> None:
+    async def undo(self, mark: StatementMark, savepoint: SavepointMark | None) -> None:
         """Undo the statement, but keep its row locks. It needs no savepoint if it cannot have changed anything."""
         block = self.block
         catalog_use = block.catalog_use
@@ -224,9 +224,9 @@ class Execution:
             stream = self.executable.stream(self.exec_context, to_the_end=to_the_end)
         try:
             async for rows in stream:
-                block.catalog_use.check_lease()
+                await block.catalog_use.confirm_lease()
                 yield rows
-            block.catalog_use.check_lease()
+            await block.catalog_use.confirm_lease()
             self._is_exhausted = True
             if self._ends_block:
                 await block.end_snapshot()

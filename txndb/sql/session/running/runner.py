@@ -12,8 +12,8 @@ The caller chooses only where the rows go (`execution.Destination`).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -22,11 +22,14 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import CannotWaitError, interruptible
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.session.api import column_infos
 from txndb.sql.session.blocks.block import Block, reading
+from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.planning.asof import (
     allows_later_timestamp,
     as_of_timestamp,
@@ -40,6 +43,7 @@ from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.running.destinations import ToPortal
 from txndb.sql.session.running.execution import Destination, Execution
 from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.undo import StatementMark
 
 T = TypeVar("T")
 
@@ -117,7 +121,15 @@ class QueryRunner:
                 if block.explicit:
                     raise _as_of_in_block_error(as_of)
                 return await self._run_as_of(as_of, source, params, destination, executable)
-            if not executable.read_only and owns_block and block.txn is None and not context.reads_only:
+            if (
+                owns_block
+                and block.txn is None
+                and not context.reads_only
+                and (
+                    not executable.read_only
+                    or (executable.plan.has_effects and self._may_meet_restart(catalog))
+                )
+            ):
                 block.counts = None  # Only the read-write transaction counts in the statistics.
                 raise _NeedsWriteTransactionError
         columns = check_described_columns(executable, source)
@@ -134,9 +146,43 @@ class QueryRunner:
         )
         execution.columns = columns
         execution.owns_block = owns_block
-        outcome = await destination.receive(execution)
-        catalog_use.check_lease()
+        if (
+            executable.plan.scanned_tables is None
+            and not owns_block
+            and block.state.read_mode is ReadMode.SNAPSHOT_PER_STATEMENT
+        ):
+            again = partial(self._run_in, source, params, destination, block)
+            outcome = await self._outlasting_rewrites(execution, destination, again)
+        else:
+            outcome = await destination.receive(execution)
+        await catalog_use.confirm_lease()
         return outcome
+
+    async def _outlasting_rewrites(
+        self, execution: Execution, destination: Destination[T], again: Callable[[], Awaitable[T]]
+    ) -> T:
+        """Run a statement whose functions share its snapshot. If one meets a table that a migration has rewritten
+        meanwhile (rule S3), and the client has got no row yet, undo the statement and run it `again`.
+        """
+        block = execution.block
+        first_catalog = block.catalog_use.base
+        mark = StatementMark(self._context)
+        needs_savepoint = not execution.executable.read_only
+        with self._transactions.subtransaction(block) if needs_savepoint else nullcontext() as savepoint:
+            try:
+                return await destination.receive(execution)
+            except NewerTableError:
+                if block.catalog_use.base is first_catalog:
+                    raise
+                await execution.undo(mark, savepoint)
+        return await again()
+
+    def _may_meet_restart(self, catalog: Catalog) -> bool:
+        """Return whether a query might have to wait for DDL on a sequence, which a snapshot cannot do (rule Y5)."""
+        locked = map(catalog.descriptors.get, self._context.services.leases.locked_ids())
+        return self._context.reads_snapshots and any(
+            isinstance(descriptor, SequenceDesc) for descriptor in locked
+        )
 
     # --- historical queries
 

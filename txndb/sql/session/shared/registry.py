@@ -41,6 +41,13 @@ class PatientWait(NamedTuple):
     attempt: bytes
     """The waiting attempt, or nothing for an advisory lock."""
     number: int
+    """The number of its request, or 0 if it is shut out by a metadata lock."""
+
+    @property
+    def wanted(self) -> str:
+        if not self.attempt:
+            return "an advisory lock"
+        return "a row" if self.number else "a metadata lock"
 
 
 class RegisteredSession(Holder, Protocol):
@@ -151,7 +158,7 @@ class Sessions:
         for session, request in waiting.items():
             if session.process_id in victims and session.patient_wait() == request:
                 blockers = ", ".join(map(str, blocking[session.process_id]))
-                wanted = "a row" if request.attempt else "an advisory lock"
+                wanted = request.wanted
                 detail = f"Process {session.process_id} waits for {wanted}; blocked by process {blockers}."
                 session.fail_wait(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
                 for lock in survey.locks:

@@ -64,6 +64,8 @@ class AtOnce:
             if result is None:
                 return pending
             end_statement(context, source, spent_us, (result,), pending.mark)
+            if block is not None and block.txn is not None and block.txn.waits.no_wound:
+                self._transactions.release_lookups()
         except Exception as error:  # noqa: BLE001 - see the docstring
             pending.error = error
             pending.stage = Stage.ADMITTED

@@ -75,10 +75,12 @@ async def _run_as_set(
     except TxndbError as error:
         session.planner.locate(source, error)
         end_statement(context, source, wall_us() - began_us, results=())
+        session.transactions.release_lookups()
         raise await session.transactions.failed(error) from None
     if results:
         mean_us = (wall_us() - began_us) // len(results)
         end_statement(context, source, mean_us, results)
+        session.transactions.release_lookups()
     return results
 
 

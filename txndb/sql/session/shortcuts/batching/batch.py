@@ -117,16 +117,16 @@ class StatementBatch(ABC):
         lease. They run in their own transactions.
         """
         block = self._block
-        catalog_use = block.catalog_use
-        lease = catalog_use.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
-        if lease is None:
+        catalog = block.catalog_use.start_at_once()
+        if catalog is None:
             raise TxndbError("the node has no catalog lease")
-        catalog = catalog_use.catalog = catalog_use.base = lease.catalog
         catalog.name_types()
         last_checked = None
         for statement in list(self._statements):
             executable = statement.executable
-            if statement.catalog is catalog and (executable is last_checked or may_run(executable, block)):
+            if executable.plan.has_effects and statement.context.sequences.are_values_void():
+                self._send_alone(statement)
+            elif statement.catalog is catalog and (executable is last_checked or may_run(executable, block)):
                 last_checked = executable
                 statement.context.join_batch(block)
             else:

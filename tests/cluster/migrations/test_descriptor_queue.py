@@ -1,0 +1,97 @@
+"""At READ COMMITTED, changes of one object wait for each other, and DDL makes no transaction wound (rule Y6)."""
+
+import pytest
+
+from tests.support.cluster.clients import OK, WAITS, Client
+
+REFERENCE = "ALTER TABLE u SET TABLESPACE txndb_reference"
+
+
+@pytest.mark.parametrize(
+    ("setup", "first", "second", "outcome"),
+    [
+        ("SELECT", "ALTER TABLE t ADD a int", "ALTER TABLE t ADD b int", OK),
+        ("SELECT", "ALTER TABLE t ADD a int", "ALTER TABLE t ADD a int", "42701"),
+        ("SELECT", "ALTER TABLE t DROP v", "CREATE VIEW seen AS SELECT v FROM t", "42703"),
+        ("SELECT", "CREATE VIEW seen AS SELECT v FROM t", "ALTER TABLE t DROP v", "2BP01"),
+        ("SELECT", "CREATE TABLE new ()", "CREATE TABLE IF NOT EXISTS new ()", OK),
+        ("SELECT", "CREATE ROLE new", "CREATE ROLE new", "42710"),
+        ("SELECT", "CREATE INDEX ON t (v)", "CREATE INDEX ON t (v)", OK),
+        ("SELECT", "TRUNCATE u", "TRUNCATE u", OK),
+        ("SELECT", "DROP TABLE u", "DROP TABLE IF EXISTS u", OK),
+        ("SELECT", "GRANT SELECT ON t, u TO PUBLIC", "GRANT INSERT ON u, t TO PUBLIC", OK),
+        ("SELECT", "ALTER ROLE root SET work_mem = '8MB'", "ALTER ROLE root SET lock_timeout = 9000", OK),
+        (
+            "CREATE TABLE p (k int) PARTITION BY LIST (k)",
+            "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
+            "CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)",
+            OK,
+        ),
+        (
+            "CREATE MATERIALIZED VIEW m AS TABLE t",
+            "REFRESH MATERIALIZED VIEW m",
+            "REFRESH MATERIALIZED VIEW m",
+            OK,
+        ),
+        (REFERENCE, "UPDATE u SET v = 0", "INSERT INTO u VALUES (2)", OK),
+        (REFERENCE, "UPDATE u SET v = 0", "SELECT FROM u FOR UPDATE", OK),
+        (REFERENCE, "GRANT SELECT ON u TO PUBLIC", "UPDATE u SET v = 0", OK),
+    ],
+)
+def test_second_change_waits_and_then_sees_the_first(world, setup, first, second, outcome):
+    older = Client(world, 2, setup, "BEGIN", "SELECT FROM t, u")
+    younger = Client(world, 3, "BEGIN", first)
+    assert older.send(second, "COMMIT", within_s=1.5) == WAITS
+    younger.do("COMMIT")
+    assert older.outcome() == outcome
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE TEMPORARY TABLE scratch () ON COMMIT DROP",
+        "CREATE TABLE new ()",
+        "LOCK child",
+        "UPDATE u SET v = 0",
+    ],
+)
+@pytest.mark.parametrize("is_waiter", [True, False])
+def test_ddl_does_not_turn_a_wait_for_a_row_into_an_abort(world, statement, is_waiter):
+    write = "UPDATE t SET v = v + 1 WHERE k = 1"
+    older = Client(world, 2, REFERENCE, "BEGIN", statement if is_waiter else "SELECT")
+    younger = Client(world, 3, "BEGIN", "SELECT" if is_waiter else statement, write)
+    assert older.send(write, "COMMIT", within_s=2.5) == WAITS
+    younger.do("COMMIT")
+    assert older.outcome() == OK
+
+
+def test_savepoint_releases_locks_after_a_temporary_table(world):
+    Client(
+        world, 2, "BEGIN", "CREATE TEMPORARY TABLE s ()", "SAVEPOINT s", "UPDATE t SET v = 0", "ROLLBACK TO s"
+    )
+    assert Client(world, 3).send("UPDATE t SET v = 1") == OK
+
+
+def test_newcomers_queue_behind_the_scan_of_a_migration(world):
+    present = Client(world, 2, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
+    migration, newcomer = Client(world, 1, "BEGIN", "ALTER TABLE u ADD w int"), Client(world, 3)
+    assert migration.send("UPDATE u SET w = (SELECT sum(v) FROM t)", "COMMIT", within_s=2) == WAITS
+    assert newcomer.send("BEGIN", "UPDATE t SET v = 0 WHERE k = 2") == WAITS
+    present.do("UPDATE t SET v = 0 WHERE k = 3", "COMMIT")
+    assert (migration.outcome(), newcomer.outcome()) == (OK, OK)
+    assert migration.do("SELECT w FROM u") == [(20,)]
+
+
+def test_concurrent_index_build_waits_for_a_row_without_wounding_its_writer(world):
+    first, builder, second = (
+        Client(world, 2, "BEGIN", "INSERT INTO t SELECT generate_series(4, 3000)"),
+        Client(world, 1),
+        Client(world, 1),
+    )
+    assert builder.send("CREATE INDEX CONCURRENTLY ON t (v)", within_s=0.2) == WAITS
+    assert second.send("BEGIN", "UPDATE t SET v = 2 WHERE k = 3000", within_s=0.1) == WAITS
+    first.do("COMMIT")
+    assert builder.outcome(4) == WAITS
+    second.do("UPDATE t SET v = 3 WHERE k > 2990", "COMMIT")
+    assert builder.outcome() == OK
+    assert builder.do("INSPECT TABLE t") == []

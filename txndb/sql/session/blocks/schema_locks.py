@@ -1,0 +1,138 @@
+"""The locks with which a transaction makes others wait for its schema changes (rules Y5 and Y6).
+
+A *metadata lock* shuts out no-wound transactions that would use what it changes. A *descriptor lock* is an ordinary
+lock on an object's key in the catalog, on which other changes of that object queue. No safety depends on either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from itertools import groupby
+
+from txndb.errors import LockTimeoutError
+from txndb.releases.versions import Since
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
+from txndb.sql.catalog.leases import CatalogLease, Wait
+from txndb.sql.catalog.readset import writers_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import descriptor_key
+from txndb.sql.catalog.temporary import temporary_schema_of, without_temporary_changes
+from txndb.sql.catalog.uses import NO_KEYS, Keys, keys_against_writers
+from txndb.sql.executor.executable import Executable
+from txndb.sql.session.blocks.migrations import altered_tables_read
+from txndb.sql.session.shared.services import SqlServices
+from txndb.txn.api import Lock, Txn
+
+
+class SchemaLocks:
+    """The metadata lock and the descriptor locks of one transaction."""
+
+    def __init__(self, services: SqlServices, txn: Txn) -> None:
+        self._services = services
+        self._txn = txn
+        self.keys = NO_KEYS
+        """The keys of the metadata lock. They include those that it has given up waiting for."""
+        self._queued_references: frozenset[int] = frozenset()
+        """The ids of the reference tables whose descriptors it has locked."""
+
+    def missing_keys(
+        self, committed: Catalog, own: Catalog, relation_ids: Iterable[int] = (), *, rewrites: bool = False
+    ) -> Keys:
+        """Return the keys that are still needed to shut out the writers of these tables or sequences.
+
+        `own` has the transaction's changes, whose writers must then be shut out too.
+        """
+        if self._services.kv.version_in_use < Since.METADATA_LOCKS:
+            return NO_KEYS
+        shared = [
+            relation
+            for relation in map(committed.descriptors.get, relation_ids)
+            if isinstance(relation, TableDesc | SequenceDesc) and not temporary_schema_of(committed, relation)
+        ]
+        if not (shared or self.keys):
+            return NO_KEYS
+        replaced = [table for table in shared if rewrites and isinstance(table, TableDesc)]
+        keys = keys_against_writers(committed, without_temporary_changes(committed, own), replaced)
+        return keys.union(writers_of(relation.id) for relation in shared) - self.keys
+
+    def needed_by(self, executable: Executable, committed: Catalog, own: Catalog) -> Wait | None:
+        """Return the wait for the locks that a plan still needs, if any.
+
+        It needs the descriptors of the reference tables that it locks. Unless it accesses single rows by key, it also
+        shuts out the writers of the altered tables that it reads (rule D11).
+        """
+        if self._services.kv.version_in_use < Since.METADATA_LOCKS:
+            return None
+        if self._txn.no_wound and (table_ids := executable.locked_references - self._queued_references):
+            return partial(self._queue_on_references, table_ids)
+        altered = [] if executable.may_be_batched else altered_tables_read(committed, own, executable.plan)
+        keys = self.missing_keys(committed, own, altered) if altered else NO_KEYS
+        return partial(self.shut_out, keys) if keys else None
+
+    async def _queue_on_references(self, table_ids: frozenset[int], lock_timeout_us: int) -> None:
+        await self.queue_on_descriptors(
+            dict.fromkeys(map(descriptor_key, table_ids), Lock.EXCLUSIVE), lock_timeout_us
+        )
+        self._queued_references |= table_ids
+
+    async def shut_out(self, keys: Keys, lock_timeout_us: int, *, is_ddl: bool = True) -> None:
+        """Add keys to the metadata lock, which waits for their present users."""
+        if keys:
+            self._txn.waits.changes_schema |= is_ddl
+            await self._services.leases.lock_metadata(self._txn, keys, lock_timeout_us, is_ddl=is_ddl)
+            self.keys |= keys
+
+    async def revoke_leases(self, lease: CatalogLease, lock_timeout_us: int) -> None:
+        """Before the commit, shut out all users of `lease.changes`, and end the leases on them (rule D2)."""
+        await self._services.leases.revoke(self._txn, lease, lock_timeout_us)
+
+    async def try_descriptors(self, locks: Mapping[bytes, Lock]) -> bool:
+        """Lock descriptor keys and return True, unless a running transaction holds one of them."""
+        try:
+            with self._txn.nowait_scope():
+                for lock in sorted(set(locks.values()), reverse=True):
+                    await self._lock(sorted(key for key in locks if locks[key] is lock), lock)
+        except LockTimeoutError:
+            return False
+        return True
+
+    async def queue_on_descriptors(self, locks: Mapping[bytes, Lock], lock_timeout_us: int) -> None:
+        """Lock descriptor keys in their order. The node's limit does not end a wait for DDL that works (rule Y8)."""
+        for lock, run in groupby(sorted(locks), locks.__getitem__):
+            keys = list(run)
+            while True:
+                try:
+                    await self._lock(keys, lock)
+                    break
+                except LockTimeoutError:
+                    if lock_timeout_us or not await self._is_ddl_working():
+                        raise
+
+    async def _is_ddl_working(self) -> bool:
+        if not self._txn.no_wound or self._txn.waits.policy:
+            return False
+        survey = await self._services.sessions.survey()
+        waits = survey.waits()
+        return any(
+            session.changes_schema and session.state == "active" and not waits[session.process_id]
+            for session in survey.sessions
+            if session.attempt != self._txn.attempt_id
+        )
+
+    async def _lock(self, keys: list[bytes], lock: Lock) -> None:
+        if lock is Lock.EXCLUSIVE:
+            await self._txn.lock(keys)
+        else:
+            await self._txn.get(keys, lock)
+
+    def rollback_to(self, keys: Keys) -> None:
+        """Return to a savepoint's metadata lock, if the savepoint releases the row locks behind it too."""
+        self._queued_references = frozenset()
+        if keys != self.keys and self._txn.waits.releases_reads:
+            self.keys = keys
+            self._services.leases.unlock_metadata(self._txn, keys)
+
+    def release(self) -> None:
+        self.keys = NO_KEYS
+        self._services.leases.unlock_metadata(self._txn, NO_KEYS)

@@ -1,0 +1,247 @@
+"""Makes statements that change the same object wait for each other, instead of aborting each other (rule Y6).
+
+Only binding shows which objects a statement concerns, but a statement must not use them while it waits, or the commit
+that it waits for would wait for it. So its look-ups are *tentative* at first. It *settles* before it reads any rows,
+and at its end: it locks the descriptors without waiting, and adds the look-ups to its transaction's read set. If either
+is not possible, it is undone, waits, and starts again in the newest catalog.
+
+Invariant: a statement reads rows and takes effect only with look-ups that are in the read set (rule D9).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeVar
+
+from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError, TxndbError
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.catalog.dependencies import referenced_ids
+from txndb.sql.catalog.descriptors import (
+    Descriptor,
+    FunctionDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.readset import LookupKey, lookup_keys
+from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.store import descriptor_key, name_lock_key
+from txndb.sql.catalog.temporary import temporary_schema_of
+from txndb.sql.catalog.uses import NO_KEYS, Keys
+from txndb.sql.session.blocks.block import Block, SavepointMark
+from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.undo import StatementMark
+from txndb.txn.api import Lock
+
+T = TypeVar("T")
+
+ENDLESS_GRACE_US: Final = 365 * 86_400_000_000
+_ERRORS_OF_WAITS: Final = (SqlState.DEADLOCK_DETECTED, SqlState.LOCK_NOT_AVAILABLE)
+_QUEUED_KINDS: Final = (TableDesc, ViewDesc, SequenceDesc, FunctionDesc, TypeDesc)
+
+
+class _StartAgainError(Exception):
+    """The statement could not settle."""
+
+
+class DdlAttempt:
+    """One try of a DDL statement or of LOCK TABLE. Unless it is tentative, its look-ups count at once."""
+
+    def __init__(self, block: Block, *, is_tentative: bool = False, is_ddl: bool = True) -> None:
+        self._use = use = block.catalog_use
+        assert use.base is not None and use.catalog is not None and use.lease is not None
+        self._lease = use.lease
+        self.is_tentative = is_tentative
+        self._is_ddl = is_ddl
+        self.committed = use.base
+        """The committed catalog in which the statement is bound."""
+        self.first = use.catalog
+        """The same with the changes of the transaction's earlier statements."""
+        self._lookups: set[LookupKey] = set()
+        self._noted = use.lease.noted
+        """Where SQL functions, such as a cast to regclass, record their look-ups."""
+        self._noted_before = frozenset(self._noted)
+        self.descriptor_locks: dict[bytes, Lock] = {}
+
+    def tracking(self, catalog: Catalog) -> Catalog:
+        """Return a view of `catalog` that records the statement's look-ups."""
+        return catalog.tracking(self._lookups if self.is_tentative else self._lease.noted)
+
+    async def before_locking_rows(
+        self, catalog: Catalog, table_ids: Iterable[int], *, rewrites: bool = False
+    ) -> None:
+        """Implement `ddl.context.Concurrency`."""
+        table_ids = list(table_ids)
+        await self.settle(catalog, table_ids[:1])
+        locks = self._use.schema_locks()
+        keys = locks.missing_keys(self.committed, catalog, table_ids, rewrites=rewrites)
+        await locks.shut_out(keys, self._use.lock_wait_us)
+
+    async def settle(self, catalog: Catalog, changing_ids: Iterable[int] = ()) -> None:
+        """Make the look-ups so far count, or start the statement again.
+
+        `catalog` has the statement's changes so far, and `changing_ids` are objects that it is about to change.
+        """
+        if not self.is_tentative:
+            return
+        changed = [
+            descriptor
+            for change in catalog.changes_since(self.first)
+            for descriptor in change
+            if descriptor is not None
+        ]
+        shared = [descriptor for descriptor in changed if not self._is_temporary(catalog, descriptor)]
+        for descriptor in filter(None, map(self.committed.descriptors.get, changing_ids)):
+            if not self._is_temporary(catalog, descriptor):
+                shared.append(descriptor)
+        await self.queue(shared)
+        lookups = self._all_lookups()
+        only_read = lookups if not self._is_ddl else NO_KEYS if shared else self._only_read_by(changed)
+        if not (self._is_current() and self._use.may_keep(lookups - only_read, only_read)):
+            raise _StartAgainError
+
+    async def queue(self, changed: list[Descriptor]) -> None:
+        """Take the descriptor locks for changing these objects, or start the statement again once it has them."""
+        needed = self._locks_for(changed) if self.is_tentative else {}
+        missing = {key: lock for key, lock in needed.items() if lock > self.descriptor_locks.get(key, 0)}
+        self.descriptor_locks |= missing
+        if missing and not await self._use.schema_locks().try_descriptors(missing):
+            raise _StartAgainError
+
+    def _is_temporary(self, catalog: Catalog, descriptor: Descriptor) -> bool:
+        return bool(temporary_schema_of(catalog, descriptor) or temporary_schema_of(self.first, descriptor))
+
+    def _locks_for(self, changed: list[Descriptor]) -> dict[bytes, Lock]:
+        """Return exclusive locks for changed objects and new names, and shared ones for the objects that were read.
+
+        Without the latter, the commits of two statements that each read what the other changes would deadlock.
+        """
+        locks: dict[bytes, Lock] = {}
+        if changed and self._lease.no_wound:
+            for descriptor in self._found():
+                if isinstance(descriptor, _QUEUED_KINDS) and not temporary_schema_of(
+                    self.committed, descriptor
+                ):
+                    locks[descriptor_key(descriptor.id)] = Lock.SHARED
+            for descriptor in changed:
+                new_names = [
+                    key
+                    for key in lookup_keys(descriptor)
+                    if key in self._lookups and not isinstance(key, int)
+                ]
+                locks |= {
+                    name_lock_key(key): Lock.EXCLUSIVE for key in new_names if not self.committed.entry(key)
+                }
+        existing = [descriptor.id for descriptor in changed if descriptor.id in self.committed.descriptors]
+        return locks | dict.fromkeys(map(descriptor_key, existing), Lock.EXCLUSIVE)
+
+    def _found(self) -> list[Descriptor]:
+        """Return the committed objects that the statement has found by their ids or names."""
+        entries = map(self.committed.entry, self._all_lookups())
+        return [descriptor for entry in entries if isinstance(entry, tuple) for descriptor in entry]
+
+    def _only_read_by(self, temporary: list[Descriptor]) -> Keys:
+        """Return the look-ups of the relations from which temporary objects were filled, but on which they do not
+        depend. They count like those of any other statement, so that temporary tables cause no further waits.
+        """
+        needed_ids = {object_id for descriptor in temporary for object_id in referenced_ids(descriptor)}
+        return self._all_lookups().intersection(
+            key
+            for descriptor in (self._found() if temporary else ())
+            if isinstance(descriptor, TableDesc | ViewDesc)
+            and descriptor.id not in needed_ids
+            and not temporary_schema_of(self.committed, descriptor)
+            for key in lookup_keys(descriptor)
+        )
+
+    def _all_lookups(self) -> Keys:
+        return frozenset(self._lookups | ((self._noted | self._lease.noted) - self._noted_before))
+
+    def _is_current(self) -> bool:
+        """Return whether all that the statement has looked up is still as it was."""
+        lookups = self._all_lookups()
+        newest = self._lease.catalog
+        is_changed = newest is not self.committed and not lookups.isdisjoint(
+            write_set(self.committed, newest)
+        )
+        return not is_changed and self._lease.may_use(lookups)
+
+    def is_final(self, error: Exception) -> bool:
+        """Return whether an error is for the client, because it cannot stem from an outdated catalog."""
+        if not isinstance(error, TxndbError):
+            return False
+        return isinstance(error, SessionTimeoutError) or error.code in _ERRORS_OF_WAITS or self._is_current()
+
+    def forget_lookups(self) -> None:
+        self._noted &= self._noted_before
+        self._lease.noted &= self._noted_before
+
+
+async def run_in_turn(
+    transactions: Transactions,
+    block: Block,
+    work: Callable[[DdlAttempt], Awaitable[T]],
+    *,
+    always_queues: bool = False,
+    is_ddl: bool = True,
+) -> T:
+    """Run `work`, which must end with `DdlAttempt.settle`, until it has settled.
+
+    A serializable transaction leaves its conflicts to wound-wait instead, unless its statement `always_queues`.
+    """
+    use = block.catalog_use
+    await use.newest_catalog()
+    txn = block.txn
+    assert use.lease is not None
+    if txn is None or not (use.lease.no_wound or always_queues):
+        return await work(DdlAttempt(block))
+    if use.lease.lookups is not None and is_ddl:
+        use.lease.lookups.runs_ddl = True
+    mark = StatementMark(transactions.context)
+    lookup_mark = use.lease.mark()
+    is_in_nobodys_way = use.lease.is_unused() and not transactions.context.locks.held()
+    with transactions.subtransaction(block) as savepoint:
+        has_waited = False
+        while True:
+            attempt = DdlAttempt(block, is_tentative=True, is_ddl=is_ddl)
+            try:
+                outcome = await work(attempt)
+                break
+            except (_StartAgainError, SqlError, FeatureNotSupportedError) as error:
+                if attempt.is_final(error):
+                    if has_waited and not attempt.descriptor_locks:
+                        await _undo(transactions, block, savepoint)
+                    raise
+            attempt.forget_lookups()
+            use.lease.forget_since(lookup_mark)
+            await _undo(transactions, block, savepoint)
+            await mark.undo()
+            await _wait_for_turn(block, attempt, is_in_nobodys_way=is_in_nobodys_way)
+            has_waited = bool(attempt.descriptor_locks)
+        if attempt.descriptor_locks:
+            txn.waits.changes_schema |= is_ddl
+        elif has_waited and is_ddl and not txn.has_writes:  # IF NOT EXISTS has skipped the statement.
+            await txn.release_unused_locks(savepoint.locks)
+    return outcome
+
+
+async def _undo(transactions: Transactions, block: Block, savepoint: SavepointMark) -> None:
+    assert block.txn is not None
+    await transactions.rollback_to(block, savepoint.name)
+    await block.txn.release_unused_locks(savepoint.locks)
+
+
+async def _wait_for_turn(block: Block, attempt: DdlAttempt, *, is_in_nobodys_way: bool) -> None:
+    use = block.catalog_use
+    assert block.txn is not None
+    waits = block.txn.waits
+    grace_us = waits.grace_us
+    if is_in_nobodys_way:
+        waits.grace_us = ENDLESS_GRACE_US  # There can be no deadlock, so a younger holder may finish.
+    try:
+        if not await use.wait_for_obstacle():
+            await use.schema_locks().queue_on_descriptors(attempt.descriptor_locks, use.lock_wait_us)
+    finally:
+        waits.grace_us = grace_us
+    await use.newest_catalog()
