@@ -36,6 +36,8 @@ from txndb.cluster.wire.messages import (
     RaftEnvelope,
     Relayed,
     Report,
+    SequenceRequest,
+    SequenceResponse,
     SessionMessage,
     Unanswered,
     WoundNotice,
@@ -169,6 +171,14 @@ def _on_notify_again(node: ReceivingNode, sender: NodeId, item: NotifyAgain) -> 
     node.sql.notifier.on_again(sender, item)
 
 
+def _on_sequence_request(node: ReceivingNode, sender: NodeId, item: SequenceRequest) -> None:
+    node.sql.sequence_peers.on_request(sender, item)
+
+
+def _on_sequence_response(node: ReceivingNode, sender: NodeId, item: SequenceResponse) -> None:
+    node.sql.sequence_peers.on_response(item)
+
+
 def _on_relayed(node: ReceivingNode, sender: NodeId, item: Relayed) -> None:
     node.routes.on_relayed(sender, item)
 
@@ -198,6 +208,8 @@ ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], Non
     ProbeEnvelope: probes.on_probe,
     YieldRequest: yield_requests.on_request,
     YieldRefusal: yield_requests.on_refusal,
+    SequenceRequest: _on_sequence_request,
+    SequenceResponse: _on_sequence_response,
     Relayed: _on_relayed,
     Ping: _on_ping,
     Unanswered: _on_unanswered,

@@ -355,10 +355,11 @@ class Node:
         await self._take_identity(identity, fresh=True, initial_data=members_batch(response.members))
 
     async def drain(self) -> None:
-        """For a graceful stop, release the catalog lease and transfer all range leases. Best effort, with a timeout."""
+        """For a graceful stop, give up the catalog lease, sequences and range leases. Best effort, with timeouts."""
         self.placement.store_pool.stopping = True
         self.placement.on_news()
         await self.sql.leases.give_up()
+        await self.sql.sequence_peers.resign()
         await self.background_tasks.hand_over_leases()
 
     def retire(self) -> None:
@@ -693,6 +694,7 @@ class Node:
         self.calls.fail_all(peer, "is unreachable")
         self.placement.sender.on_peer_down(peer)
         self.sql.adopter.on_peer_down()
+        self.sql.sequence_peers.on_peer_down(peer)
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
         """Answer a unary call: join, admin, debug. Raises `ProtocolError` for an unknown method or a bad payload."""

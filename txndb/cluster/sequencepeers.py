@@ -1,17 +1,25 @@
 """Carries requests between nodes about the blocks of sequence values that each has cached.
 
-It implements `txndb.sql.executor.sequences.cache.Peers`.
+It implements `txndb.sql.executor.sequences.cache.Peers`. Requests for the values of ordered sequences are as frequent
+as inserts, so they share the frames of range requests instead of being unary calls.
 """
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
+import msgspec
+
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import SequenceRequest, SequenceResponse
 from txndb.primitives.ids import NodeId
-from txndb.sql.executor.sequences.cache import BlockQuestion, BlockUse, SequenceCache
+from txndb.sql.executor.sequences.cache import BlockQuestion, BlockUse, Draw, Drawn, SequenceCache
+from txndb.sql.executor.sequences.source import SequenceSource
 
 SUBJECT: Final = "sequence blocks"
+DRAW_TIMEOUT_S: Final = 1.0
+"""A source that has not answered after this long loses its role."""
 
 
 class SequencePeers:
@@ -19,6 +27,11 @@ class SequencePeers:
 
     def __init__(self, node: NodeRole, cache: SequenceCache) -> None:
         self._node = node
+        self._cache = cache
+        self._source = SequenceSource(cache)
+        self._requests_sent = 0
+        self._waiting: dict[tuple[int, int], tuple[int, asyncio.Future[Drawn | None]]] = {}
+        """The node that was asked and its future answer, by request id."""
         node.member_calls.answer(SUBJECT, BlockQuestion, cache.answer)
 
     def members(self) -> list[int]:
@@ -30,3 +43,67 @@ class SequencePeers:
         if node not in self._node.live_peers:
             return None
         return await self._node.member_calls.ask(NodeId(node), SUBJECT, question, list[BlockUse | None])
+
+    def on_time(self) -> None:
+        """Renew the leases of blocks, and move sources to their callers. Called about once a second."""
+        for work in (*self._cache.renewals(), *self._source.moves(self._node.live_peers)):
+            self._node.spawn(work, "sequence lease")
+
+    # --- asking a source
+
+    async def draw(self, node: int, draw: Draw) -> Drawn | None:
+        """Return a source's answer, or None."""
+        if node not in self._node.live_peers:
+            return None
+        loop = asyncio.get_running_loop()
+        self._requests_sent += 1
+        request_id = self._node.incarnation, self._requests_sent
+        answer: asyncio.Future[Drawn | None] = loop.create_future()
+        self._waiting[request_id] = node, answer
+        self._node.send(NodeId(node), SequenceRequest(request_id, msgspec.msgpack.encode(draw)))
+        timer = loop.call_later(DRAW_TIMEOUT_S, self._settle, request_id, None)
+        try:
+            return await answer
+        finally:
+            timer.cancel()
+            del self._waiting[request_id]
+
+    def on_response(self, item: SequenceResponse) -> None:
+        if item.step:
+            values = range(item.first, item.first + item.count * item.step, item.step)
+            self._settle(item.request_id, Drawn(values, item.source))
+
+    def on_peer_down(self, peer: NodeId) -> None:
+        for request_id, (node, _) in self._waiting.items():
+            if node == peer:
+                self._settle(request_id, None)
+
+    def _settle(self, request_id: tuple[int, int], drawn: Drawn | None) -> None:
+        _, answer = self._waiting.get(request_id, (0, None))
+        if answer is not None and not answer.done():
+            answer.set_result(drawn)
+
+    # --- being a source
+
+    def on_request(self, sender: NodeId, item: SequenceRequest) -> None:
+        try:
+            draw = msgspec.msgpack.decode(item.draw, type=Draw)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            self._node.env.event(f"discarded a request for sequence values from node {sender}: {error}")
+            return
+        if (drawn := self._source.answer_at_once(sender, draw)) is not None:
+            self._respond(sender, item, drawn)
+        else:
+            self._node.spawn(self._respond_later(sender, item, draw), "sequence values")
+
+    async def _respond_later(self, sender: NodeId, item: SequenceRequest, draw: Draw) -> None:
+        self._respond(sender, item, await self._source.answer(sender, draw))
+
+    def _respond(self, to: NodeId, item: SequenceRequest, drawn: Drawn) -> None:
+        values, source = drawn
+        self._node.send(to, SequenceResponse(item.request_id, source, values.start, values.step, len(values)))
+
+    async def resign(self) -> None:
+        """Stop being a source, if there are nodes that could take over."""
+        if self._node.live_peers:
+            await self._source.resign()

@@ -109,7 +109,7 @@ class SqlNode:
         """The compatibility mode in which a new cluster's databases are created, if it is not the node's own."""
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
-        self.services.sequences.peers = SequencePeers(node, self.services.sequences)
+        self.services.sequences.peers = self.sequence_peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
         self.services.virtual.register_function(partitions_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
@@ -359,8 +359,8 @@ class SqlNode:
         self.tracer.on_time()
         self.services.sessions.update_tenants(self.leases.current_catalog())
         self.services.scheduler.forget_tenants(self.services.sessions.tenants)
-        for renewal in self.services.sequences.renewals():
-            self._node.spawn(renewal, "sequence lease")
+        self.sequence_peers.on_time()
+        self.services.ordered_sequences.on_time()
         if self._started:
             self.statistics.on_time()
             self.columnar.on_time()

@@ -215,3 +215,5 @@ class Since:
 
     METADATA_LOCKS: Final = 18
     """DDL waits for no-wound transactions instead of aborting them, and new ones wait for it (rules Y5 to Y7)."""
+    ORDERED_SEQUENCES: Final = 18
+    """A sequence's counter may name a source, which other nodes ask for values (rule Y11)."""

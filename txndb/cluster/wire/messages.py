@@ -238,6 +238,24 @@ class YieldRefusal(msgspec.Struct, frozen=True, array_like=True, tag=51, gc=Fals
     attempt: AttemptId
 
 
+class SequenceRequest(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
+    """Asks the source of an ordered sequence for values (rule Y11). Since cluster version 18."""
+
+    request_id: tuple[int, int]
+    """The sender's incarnation and a number, so that no later process accepts the response."""
+    draw: bytes
+
+
+class SequenceResponse(msgspec.Struct, frozen=True, array_like=True, tag=71, gc=False):
+    """Answers a `SequenceRequest` with `count` values, which may be none, and names the source."""
+
+    request_id: tuple[int, int]
+    source: int
+    first: int = 0
+    step: int = 1
+    count: Annotated[int, NATURAL] = 0
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -260,6 +278,8 @@ Item = (
     | CallStatus
     | YieldRequest
     | YieldRefusal
+    | SequenceRequest
+    | SequenceResponse
 )
 
 _encoder = msgspec.msgpack.Encoder()

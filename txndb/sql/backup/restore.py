@@ -29,6 +29,7 @@ from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor.sequences.counter import without_source
 from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.storage.history import Version
 
@@ -145,7 +146,7 @@ class Restore:
         min_rowid = await self._advance_rowid_counter(c)
         for one in selection.made.values():
             if (counter := self._system.get(sequence_key(one.id))) is not None:
-                c.txn.put(sequence_key(ids[one.id]), counter)
+                c.txn.put(sequence_key(ids[one.id]), without_source(counter))
         await create_objects(c, selection, ids, min_rowid)
         for _, restored in c.catalog.changes_since(before):
             if isinstance(restored, TableDesc):

@@ -52,7 +52,8 @@ async def copy_template(
         own_sequences, await sequences.read(own_sequences, template.view), strict=True
     ):
         c.txn.put(
-            sequence_key(ids[sequence.id]), replace(counter, holders=()).encode(sequence, c.kv.version_in_use)
+            sequence_key(ids[sequence.id]),
+            replace(counter, holders=(), source=0).encode(sequence, c.kv.version_in_use),
         )
     await _copy_rows(c, template, moved_indexes(selection, ids))
     await create_objects(c, selection, ids)

@@ -112,9 +112,20 @@ class RoleSwitcher(Protocol):
     def acting_as(self, catalog: Catalog | None, role_id: int) -> AbstractContextManager[None]: ...
 
 
-class SequenceAccess(Protocol):
-    """A session's access to sequences. See `executor.sequences.functions.functions.SequenceState`."""
+class SequenceDemand(msgspec.Struct, frozen=True):
+    """The calls of `nextval` that the rows at hand will still make, and the values fetched for them, by sequence id."""
 
+    counts: dict[int, int]
+    fetched: dict[int, range]
+
+
+class SequenceAccess(Protocol):
+    """A session's access to sequences. See `executor.sequences.functions.SequenceState`."""
+
+    demand: SequenceDemand | None
+
+    @property
+    def ordered(self) -> object | None: ...
     def next_rowid(self, floor: int = 0) -> int: ...
     def next_rowids(self, count: int, floor: int) -> Sequence[int]: ...
     def nextval(self, sequence: SequenceDesc) -> int: ...
@@ -183,6 +194,9 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 class _NoSequences:
     """A `SequenceAccess` whose methods all raise, for contexts that bind stored definitions without a session."""
+
+    demand: SequenceDemand | None = None
+    ordered = None
 
     def next_rowid(self, floor: int = 0) -> int:
         raise _no_session()

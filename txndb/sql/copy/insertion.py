@@ -15,6 +15,7 @@ from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.sequences.demand import announcing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, Let, Param, columns_of, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
@@ -93,9 +94,9 @@ def stored_rows(found: Executable) -> Batch:
     gen = Codegen({at: at for at in range(count + 1)}, 0)
     rowid = next(filter(is_rowid, plan.table.columns), None)
     if rowid is None:
-        return batch_project(gen, cells)
+        return announcing(batch_project(gen, cells), cells)
     cells[rowid.position] = Col(column_type(rowid), count)
-    project = batch_project(gen, cells)
+    project = announcing(batch_project(gen, cells), cells)
     floor = rowid.min_rowid
 
     def with_rowids(rows: Sequence[tuple[Datum, ...]], params: Sequence[Datum], context: EvalContext) -> Rows:

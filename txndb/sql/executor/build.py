@@ -36,6 +36,7 @@ from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
 from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, Part, picked_columns
 from txndb.sql.executor.operators.distinct import Distinct
+from txndb.sql.executor.operators.drawing import DrawingWideProject
 from txndb.sql.executor.operators.function_scan import function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
@@ -54,6 +55,7 @@ from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.references.scans import UnderCatalogLease
 from txndb.sql.executor.scans.pushdown import Groups, can_aggregate_partially, state_reader
+from txndb.sql.executor.sequences.demand import announcing, draws_of
 from txndb.sql.executor.spill.sizes import short_key
 from txndb.sql.executor.table import table_codec
 from txndb.sql.executor.writes.writer import ParentsOf
@@ -187,10 +189,17 @@ class Builder:
             if node.folded.rows_max > FEW_ROWS:
                 require_yield_points()
             rows = FoldedRows([row_tuple(self.gen(), row) for row in node.exprs], node.folded.slot)
-            return rows if is_on_demand else ops.Constant(rows.make_all)
+            if is_on_demand:
+                return rows
+            if self.effects.possible and draws_of(expr for row in node.exprs for expr in row):
+                return ops.Constant(partial(rows.make_announced, list(map(draws_of, node.exprs))))
+            return ops.Constant(rows.make_all)
         if is_on_demand and len(node.exprs) > 1:
             return ops.OneRowPerBatch([ops.Constant(self.constant((row,))) for row in node.exprs])
-        return ops.Constant(self.constant(node.exprs))
+        make = self.constant(node.exprs)
+        if self.effects.possible and len(node.exprs) > 1:
+            make = announcing(make, (expr for row in node.exprs for expr in row), per_row=False)
+        return ops.Constant(make)
 
     def constant(
         self, exprs: Sequence[Sequence[Expr]]
@@ -212,7 +221,8 @@ class Builder:
         below = node.input
         if isinstance(below, ph.FilterRows) and not _is_one_time_filter(below) and not self.effects.possible:
             return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
-        return _projection(self._input(below, node.exprs), self.gen(below), node.exprs)
+        project = _drawing_projection if self.effects.possible and draws_of(node.exprs) else _projection
+        return project(self._input(below, node.exprs), self.gen(below), node.exprs)
 
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
@@ -477,6 +487,12 @@ def _projection(
     if any(map(may_widen, exprs)):
         return ops.WideProject(below, bounded_project(gen, exprs, conditions))
     return ops.Project(below, batch_project(gen, exprs, conditions))
+
+
+def _drawing_projection(below: ops.Operator, gen: Codegen, exprs: Sequence[Expr]) -> ops.Operator:
+    if any(map(may_widen, exprs)):
+        return DrawingWideProject(below, bounded_project(gen, exprs), draws_of(exprs))
+    return ops.Project(below, announcing(batch_project(gen, exprs), exprs))
 
 
 def _any_wide(left: Sequence[Expr], right: Sequence[Expr]) -> bool:

@@ -7,9 +7,11 @@ the executions one by one, which finds the first error, and waits for locks in t
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final, cast
 
 from txndb.primitives.datum import Datum
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.by_key.access import NeedsExecutorError
 from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
@@ -19,11 +21,12 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import WRITTEN_ROWS_MAX, ModifyTable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import read_committed_view
+from txndb.sql.executor.sequences.demand import announced, demand_for, draws_of
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import as_list
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.plan.expr import is_volatile
-from txndb.sql.plan.physical import InsertPlan
+from txndb.sql.plan.physical import ConstantRows, InsertPlan
 
 EXECUTION_WORK: Final = 32
 """The cost of one execution, counted in rows of an ordinary operator."""
@@ -84,8 +87,9 @@ class ExecutionSet:
         """Insert the rows of all executions as one INSERT of the general executor would."""
         x = self._x
         inputs = []
-        for x.params in self._parameters:
-            inputs.append(self._hold(await self._modify.input.collect(x)))
+        with self._announced_draws():
+            for x.params in self._parameters:
+                inputs.append(self._hold(await self._modify.input.collect(x)))
         rows = [row for input_rows in inputs for row in input_rows]
         written: Rows = []
         for first in range(0, len(rows), WRITTEN_ROWS_MAX):
@@ -112,9 +116,10 @@ class ExecutionSet:
             KeyedRun(plan, params, x.env, x.work.block, x.txn, view, x.work) for params in self._parameters
         ]
         keys = []
-        for run in runs:
-            keys += plan.first_keys(run)
-            self._hold(run.new_rows or [])
+        with self._announced_draws():
+            for run in runs:
+                keys += plan.first_keys(run)
+                self._hold(run.new_rows or [])
         changes_rows = plan.scan_target is not None
         if not await txn_of(x).prefetch(keys) and changes_rows:
             raise NotASetError
@@ -131,6 +136,20 @@ class ExecutionSet:
             outcomes.append((outcome.count, self._hold(outcome.rows)))
             await x.yield_to_loop(EXECUTION_WORK)
         return outcomes
+
+    def _announced_draws(self) -> AbstractContextManager[None]:
+        """Let the new rows of all executions share a request to the source of each ordered sequence."""
+        root = self._executable.plan.root
+        env = self._x.env
+        rows = root.source if isinstance(root, InsertPlan) else None
+        if (
+            not isinstance(rows, ConstantRows)
+            or rows.folded is not None
+            or session_of(env).sequences.ordered is None
+        ):
+            return nullcontext()
+        draws = draws_of(expr for row in rows.exprs for expr in row)
+        return announced(env, demand_for(env, [(draws, params) for params in self._parameters]))
 
     def _hold(self, rows: Rows) -> Rows:
         """Count rows that stay in memory until the end of the set, and return them."""

@@ -172,6 +172,8 @@ class SessionContext:
             self.isolation == REPEATABLE_READ and self.info.postgres.has_snapshot_isolation
         )
         self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
+        is_ordered = settings.get("txndb.ordered_sequences") == "on"
+        self.sequences.ordered = self.services.ordered_sequences if is_ordered else None
         self.flow.is_routed = settings.get("txndb.node") != "0"
         self.env.zone = session_zone(settings.get("TimeZone"))
         self.env.styles = settings.styles()

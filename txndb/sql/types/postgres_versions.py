@@ -111,6 +111,7 @@ POSTGRES_18: Final = PostgresVersion(
         "effective_io_concurrency": "16",
         "server_version": "18.0",
         "server_version_num": "180000",
+        "txndb.ordered_sequences": "on",
         "txndb.reader_yield_after": "100",
     },
     **dict.fromkeys(FLAGS, True),

@@ -25,6 +25,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import bind_index_expression, define_over, syntax_of
 from txndb.sql.ddl.objects.collations import column_for
 from txndb.sql.executor.codegen import Codegen, Row, batch_assign
+from txndb.sql.executor.sequences.demand import announcing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Expr
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of
@@ -126,6 +127,8 @@ def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
     computed.
     """
     assign = batch_assign(row_codegen(table), list(values.items()), table.next_position) if values else None
+    if assign is not None:
+        assign = announcing(assign, values.values())
 
     async def compute(rows: list[Row]) -> list[Row]:
         if assign is None:

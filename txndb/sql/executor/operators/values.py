@@ -11,6 +11,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator
+from txndb.sql.executor.sequences.demand import CallSite, announced, demand_for
 from txndb.sql.plan.expr import OUTER_PARAM, Const, Expr, Param
 from txndb.sql.types import EvalContext
 
@@ -40,6 +41,21 @@ class FoldedRows(Operator):
     def make_all(self, _: Row, parameters: Sequence[Datum], env: EvalContext) -> Rows:
         """Return all rows at once."""
         return list(self._evaluate(parameters, env))
+
+    def make_announced(
+        self, draws: list[list[CallSite]], _: Row, parameters: Sequence[Datum], env: EvalContext
+    ) -> Rows:
+        """Like `make_all`, for patterns that each make these `draws` from sequences."""
+
+        def rows() -> Iterator[tuple[list[CallSite], Sequence[Datum]]]:
+            filled = list(parameters)
+            for pattern, slots, values in parameters[self.slot]:
+                yield_point()
+                filled[slots] = values
+                yield draws[pattern], filled
+
+        with announced(env, demand_for(env, rows())):
+            return list(self._evaluate(parameters, env))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         for row in self._evaluate(x.params, x.env):

@@ -1,4 +1,4 @@
-"""The counters of sequences, and the blocks of values that each node takes from them.
+"""The blocks of values that each node takes from the counters of sequences.
 
 A node takes a block in a transaction of its own, so that `nextval` rarely touches the counter. Values are unique and
 have gaps. setval() must reach the blocks too, so a block is leased:
@@ -10,6 +10,12 @@ have gaps. setval() must reach the blocks too, so a block is leased:
 
 So no value from before a setval() is handed out after it has returned. Until cluster version 4 a counter has no such
 list, and setval() reaches only the block of its own node.
+
+The same lease gives an ordered sequence one source at a time (rule Y11):
+
+3. A block serves ordered calls only if the counter named its node as the source when it was taken, and at each renewal.
+4. The role moves as in step 2, but only the source's block is recalled. Its node is then no longer listed, so it cannot
+   renew that block even if the role returns to it.
 """
 
 from __future__ import annotations
@@ -17,16 +23,17 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, best_effort, sql_error
-from txndb.errors.sqlstate import SqlState
+from txndb.errors import FeatureNotSupportedError, best_effort
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
-from txndb.sql.executor.sequences import compat
+from txndb.sql.executor.sequences.counter import BlockUse as BlockUse
+from txndb.sql.executor.sequences.counter import Counter as Counter
+from txndb.sql.executor.sequences.counter import as_used, turns_back
 from txndb.txn.api import KV, Lock, Snapshot, Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run
@@ -36,66 +43,14 @@ T = TypeVar("T")
 LEASE_US: Final = 2_000_000
 LEASE_WAIT_S: Final = 2.5
 """How long to wait for the lease of a node that does not answer. It allows for clocks that run at different speeds."""
+RECALL_AGAIN_S: Final = 0.1
 BLOCK_NUMBERS: Final = 64
 ROWID_BLOCK: Final = 1024
 BLOCK_GROWTH_MAX: Final = 128
 USED_QUICKLY_US: Final = 100_000
 """A block that is used up within this time is followed by one of twice its size."""
-SHARES: Final = 16
-"""A block takes at most 1/SHARES of the remaining values, so that other nodes still get some."""
 ROWIDS: Final = 0
 """The pseudo sequence id under which the block of hidden row ids is cached."""
-
-
-class Counter(msgspec.Struct, frozen=True):
-    """A sequence's stored state. `last_value` is the end of the last block that was taken."""
-
-    last_value: int
-    is_called: bool
-    holders: tuple[int, ...] | None = ()
-    """The nodes that may hold a block of values, ending with the node that took the latest one.
-
-    None if the counter is stored in the format of cluster version 3, which has no such list.
-    """
-
-    @staticmethod
-    def decode(sequence: SequenceDesc, data: bytes) -> Counter:
-        """Decode a counter of any cluster version."""
-        stored = msgspec.msgpack.decode(data)
-        if isinstance(stored, dict):
-            return msgspec.convert(stored, Counter)
-        return Counter(*compat.from_old_counter(sequence, stored), holders=None)
-
-    def encode(self, sequence: SequenceDesc, version: int) -> bytes:
-        """Encode the counter for the cluster version in use."""
-        if self.holders is not None:
-            return msgspec.msgpack.encode(self)
-        return msgspec.msgpack.encode(
-            compat.to_old_counter(version, sequence, self.last_value, is_called=self.is_called)
-        )
-
-    def next_values(self, sequence: SequenceDesc, count: int) -> range:
-        """The next block, of at most `count` values. Raises 2200H at the end of a sequence without CYCLE."""
-        step = sequence.increment
-        near, far = (sequence.lowest, sequence.max_value)[:: 1 if step > 0 else -1]
-        first = self.last_value + step * self.is_called
-        if (far - first) * step < 0:
-            if not sequence.cycle:
-                which = "maximum" if step > 0 else "minimum"
-                raise sql_error(
-                    SqlState.SEQUENCE_GENERATOR_LIMIT_EXCEEDED,
-                    f'nextval: reached {which} value of sequence "{sequence.name}" ({far})',
-                )
-            first = near
-        count = max(1, min(count, (far - first) // step // SHARES))
-        return range(first, first + count * step, step)
-
-
-class BlockUse(NamedTuple):
-    """The last value that a node has handed out of a block, and the block's last value."""
-
-    last_used: int
-    last_taken: int
 
 
 class BlockQuestion(msgspec.Struct, frozen=True, array_like=True):
@@ -107,6 +62,21 @@ class BlockQuestion(msgspec.Struct, frozen=True, array_like=True):
     recall: bool
 
 
+class Draw(msgspec.Struct, frozen=True, array_like=True):
+    """A request for up to `count` values. `committed` is the sequence without the calling transaction's own DDL."""
+
+    sequence: SequenceDesc
+    committed: SequenceDesc
+    count: Annotated[int, msgspec.Meta(ge=1)]
+
+
+class Drawn(NamedTuple):
+    """The answer to a `Draw`, and the node that the counter names. Without values, it only says whom to ask."""
+
+    values: range
+    source: int
+
+
 class Peers(Protocol):
     """The interface for asking other nodes about their blocks."""
 
@@ -116,6 +86,9 @@ class Peers(Protocol):
     async def ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
         """Send a question to a node. Return its answer, or None if it does not respond."""
 
+    async def draw(self, node: int, draw: Draw) -> Drawn | None:
+        """Ask a source for values. Return None if it does not respond."""
+
 
 class _Block:
     """A node's block of values of one sequence."""
@@ -123,18 +96,23 @@ class _Block:
     __slots__ = (
         "definition",
         "growth",
+        "is_source",
         "lease_end_us",
         "leased",
         "lock",
         "recalls",
         "taken_us",
         "used",
+        "used_earlier",
         "values",
     )
 
     def __init__(self) -> None:
         self.values = range(0)
         self.used = 0
+        self.used_earlier = 0
+        """The number of values that were handed out of the node's earlier blocks."""
+        self.is_source = False
         self.definition: tuple[object, ...] = ()
         """The options of the sequence by which the values were computed."""
         self.lease_end_us = self.taken_us = self.recalls = 0
@@ -149,6 +127,21 @@ class _Block:
     def take(self) -> int:
         self.used += 1
         return self.values[self.used - 1]
+
+    def take_many(self, count: int) -> range:
+        values = self.values[self.used : self.used + count]
+        self.used += len(values)
+        return values
+
+    def lease_and_take(self, draw: Draw, began_us: int) -> range:
+        """Start a lease. The call that has read the counter gets its values even if that took longer than the lease."""
+        values = self.take_many(draw.count)
+        self.lease_end_us = began_us + LEASE_US
+        self.leased = (draw.sequence, self.used)
+        return values
+
+    def use(self) -> BlockUse | None:
+        return BlockUse(self.values[self.used - 1], self.values[-1]) if self.values else None
 
     def next_size(self, least: int, now_us: int) -> int:
         quickly = bool(self.values) and now_us - self.taken_us < USED_QUICKLY_US
@@ -166,41 +159,71 @@ class SequenceCache:
     def __init__(self, kv: KV, node: Callable[[], int], monotonic_us: Callable[[], int]) -> None:
         self.peers: Peers | None = None
         self._kv = kv
-        self._node = node
-        self._monotonic_us = monotonic_us
+        self.node = node
+        self.monotonic_us = monotonic_us
         self._blocks: defaultdict[int, _Block] = defaultdict(_Block)
 
-    def cached_value(self, sequence: SequenceDesc) -> int | None:
+    @property
+    def can_order(self) -> bool:
+        """Whether the cluster version has ordered sequences."""
+        return self._kv.version_in_use >= Since.ORDERED_SEQUENCES
+
+    def cached_value(self, sequence: SequenceDesc, *, is_ordered: bool = False) -> int | None:
         """Return the next value, or None if that would need a wait."""
         block = self._blocks[sequence.id]
-        usable = block.is_left(_definition(sequence)) and self._monotonic_us() < block.lease_end_us
+        if is_ordered and not block.is_source:
+            return None
+        usable = block.is_left(_definition(sequence)) and self.monotonic_us() < block.lease_end_us
         return block.take() if usable else None
 
     async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
         """Return the next value, after renewing the lease or taking a block. `committed` is the sequence without the
         transaction's own DDL."""
         block = self._blocks[sequence.id]
-        definition = _definition(sequence)
+        draw = Draw(sequence, committed, 1)
         async with block.lock:
             if (value := self.cached_value(sequence)) is not None:
                 return value
-            began_us = self._monotonic_us()
-            recalls = block.recalls
-            if not (
-                block.is_left(definition) and await self._is_listed(sequence) and block.is_left(definition)
+            began_us = self.monotonic_us()
+            if block.is_left(_definition(sequence)) and self._may_keep(
+                sequence, await self._read_locked(sequence)
             ):
-                size = block.next_size(BLOCK_NUMBERS, began_us)
-                block.values = range(0)
-                values = await self._take_values(sequence, committed, size)
-                if block.recalls != recalls:  # a setval() may have come after the block was taken
-                    return values[0]
-                block.values = values
-                block.used = 0
-                block.definition = definition
-                block.taken_us = self._monotonic_us()
-            block.lease_end_us = began_us + LEASE_US
-            block.leased = (sequence, block.used + 1)
-            return block.take()
+                return block.lease_and_take(draw, began_us)[0]
+            return (await self._take_block(draw)).values[0]
+
+    def _may_keep(self, sequence: SequenceDesc, counter: Counter) -> bool:
+        """Whether a locking read that has returned `counter` renews the lease of this node's block."""
+        block = self._blocks[sequence.id]
+        me = self.node()
+        is_listed = counter.holders is None or me in counter.holders
+        return (
+            is_listed
+            and (counter.source == me or not block.is_source)
+            and block.is_left(_definition(sequence))
+        )
+
+    async def _take_block(self, draw: Draw, sources: tuple[int, ...] = ()) -> Drawn:
+        """Replace the block, whose lock the caller holds, and draw from the new one.
+
+        With `sources`, the counter must name one of them, and this node then becomes the source.
+        """
+        block = self._blocks[draw.sequence.id]
+        definition = _definition(draw.sequence)
+        began_us = self.monotonic_us()
+        recalls = block.recalls
+        size = max(block.next_size(BLOCK_NUMBERS, began_us), draw.count)
+        returned = block.use() if sources and block.is_left(definition) else None
+        block.values = range(0)
+        values, source = await self._take_values(draw, size, sources, returned)
+        if not values or block.recalls != recalls:  # a setval() may have come after the block was taken
+            return Drawn(values[: draw.count], source)
+        block.values = values
+        block.used_earlier += block.used
+        block.used = 0
+        block.definition = definition
+        block.is_source = source == self.node()
+        block.taken_us = self.monotonic_us()
+        return Drawn(block.lease_and_take(draw, began_us), source)
 
     def renewals(self) -> list[Coroutine[Any, Any, None]]:
         """Return a coroutine that renews the lease of each block of values that was used since its last renewal.
@@ -216,11 +239,68 @@ class SequenceCache:
 
     async def _renew(self, block: _Block, sequence: SequenceDesc) -> None:
         async with block.lock:
-            began_us = self._monotonic_us()
+            began_us = self.monotonic_us()
             block.leased = (sequence, block.used)
             with best_effort():  # `nextval` tries again, and reports the error
-                if await self._is_listed(sequence):
+                if self._may_keep(sequence, await self._read_locked(sequence)):
                     block.lease_end_us = began_us + LEASE_US
+
+    # --- the block of a source
+
+    def cached_ordered_values(self, draw: Draw) -> range:
+        """Return values if this node is the source and needs no wait, or else an empty range."""
+        first = self.cached_value(draw.sequence, is_ordered=True)
+        if first is None:
+            return range(0)
+        rest = self._blocks[draw.sequence.id].take_many(draw.count - 1)
+        return range(first, rest.stop, rest.step)
+
+    async def ordered_values(self, draw: Draw, *, may_claim: bool) -> Drawn:
+        """Return values if this node is the source. With `may_claim`, it becomes the source if there is none."""
+        sequence = draw.sequence
+        block = self._blocks[sequence.id]
+        me = self.node()
+        sources = (me, 0) if may_claim else (me,)
+        async with block.lock:
+            if values := self.cached_ordered_values(draw):
+                return Drawn(values, me)
+            if block.is_left(_definition(sequence)):
+                began_us = self.monotonic_us()
+                counter = await self._read_locked(sequence)
+                if counter.source not in sources:
+                    return Drawn(range(0), counter.source)
+                if block.is_source and self._may_keep(sequence, counter):
+                    return Drawn(block.lease_and_take(draw, began_us), me)
+            return await self._take_block(draw, sources)
+
+    async def move_source(self, sequence: SequenceDesc, old: int, new: int) -> int:
+        """Make `new` the source, or nobody for 0, if `old` still is. Return the source that the counter then names."""
+
+        async def move(txn: Txn) -> int:
+            counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
+            if counter.source != old:
+                return counter.source
+            holders = counter.holders or ()
+            if old in holders:
+                use = await self._recall(sequence, [old])
+                counter = as_used(counter, use if old == holders[-1] else None)
+            others = tuple(node for node in holders if node != old)
+            await self._store(txn, sequence, Counter(counter.last_value, counter.is_called, others, new))
+            return new
+
+        return await self._run(move)
+
+    def sourced(self) -> list[SequenceDesc]:
+        """Return the sequences whose source this node may still be, with the most recently used first."""
+        blocks = sorted(self._blocks.values(), key=lambda block: -block.lease_end_us)
+        return [block.leased[0] for block in blocks if block.is_source and block.leased]
+
+    def used_count(self, sequence: SequenceDesc) -> int:
+        """Return how many values this process has handed out, to its own sessions and to other nodes."""
+        block = self._blocks[sequence.id]
+        return block.used_earlier + block.used
+
+    # --- hidden row ids
 
     def cached_rowid(self, least: int) -> int | None:
         """Take the next hidden row id from the cached block. Return None if it is used up, or the id is
@@ -248,9 +328,9 @@ class SequenceCache:
         block = self._blocks[ROWIDS]
         async with block.lock:
             while (rowid := self.cached_rowid(least)) is None:
-                size = max(block.next_size(ROWID_BLOCK, self._monotonic_us()), batch * BLOCK_GROWTH_MAX)
+                size = max(block.next_size(ROWID_BLOCK, self.monotonic_us()), batch * BLOCK_GROWTH_MAX)
                 first = await take_block(self._kv, ROWID_KEY, size, 1)
-                block.values, block.used, block.taken_us = range(first, first + size), 0, self._monotonic_us()
+                block.values, block.used, block.taken_us = range(first, first + size), 0, self.monotonic_us()
             return rowid
 
     # --- counters
@@ -262,7 +342,7 @@ class SequenceCache:
             return Counter(sequence.start, False, () if leased else None)
         found = Counter.decode(sequence, data)
         if leased and found.holders is None:
-            everyone = self.peers.members() if self.peers is not None else [self._node()]
+            everyone = self.peers.members() if self.peers is not None else [self.node()]
             return msgspec.structs.replace(found, holders=tuple(everyone))
         return found
 
@@ -277,31 +357,56 @@ class SequenceCache:
         txn.put(sequence_key(sequence.id), counter.encode(sequence, self._kv.version_in_use))
         await txn.commit()
 
-    async def _take_values(self, sequence: SequenceDesc, committed: SequenceDesc, count: int) -> range:
-        async def take(txn: Txn) -> range:
+    async def _take_values(
+        self, draw: Draw, size: int, sources: tuple[int, ...], returned: BlockUse | None
+    ) -> Drawn:
+        sequence = draw.sequence
+
+        async def take(txn: Txn) -> Drawn:
             counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
-            me = self._node()
-            values = counter.next_values(sequence, count)
+            if sources and counter.source not in sources:
+                return Drawn(range(0), counter.source)
+            me = self.node()
             holders = counter.holders
-            if _turns_back(values, counter, committed):
+            if holders and holders[-1] == me:
+                counter = as_used(counter, returned)
+            values = counter.next_values(sequence, size)
+            if turns_back(values, counter, draw.committed):
                 raise FeatureNotSupportedError(
                     f'sequence "{sequence.name}" cannot reuse earlier values before its ALTER SEQUENCE is committed',
                     hint="Other sessions would draw its values again. Commit first, or add RESTART.",
                 )
             if holders is not None:
                 holders = (*(node for node in holders if node != me), me)
-            await self._store(txn, sequence, Counter(values[-1], True, holders))
-            return values
+            source = me if sources else counter.source
+            await self._store(txn, sequence, Counter(values[-1], True, holders, source))
+            return Drawn(values, source)
 
         return await self._run(take)
 
-    async def _is_listed(self, sequence: SequenceDesc) -> bool:
-        async def read(txn: Txn) -> bool:
-            holders = (await self._locked(txn, sequence, Lock.SHARED)).holders
+    async def _read_locked(self, sequence: SequenceDesc) -> Counter:
+        async def read(txn: Txn) -> Counter:
+            counter = await self._locked(txn, sequence, Lock.SHARED)
             await txn.commit()
-            return holders is None or self._node() in holders
+            return counter
 
         return await self._run(read)
+
+    async def _recall(self, sequence: SequenceDesc, nodes: Sequence[int]) -> BlockUse | None:
+        """End the blocks of some nodes, and return how far the last has used its own. The counter must be locked."""
+        uses = await gather([self._recall_from(node, sequence) for node in nodes])
+        return uses[-1] if uses else None
+
+    async def _recall_from(self, node: int, sequence: SequenceDesc) -> BlockUse | None:
+        """Ask a node until it answers, or its lease must have ended. A broken connection is often back sooner."""
+        try:
+            async with asyncio.timeout(LEASE_WAIT_S):
+                while True:
+                    if uses := await self._ask(node, BlockQuestion([sequence.id], True)):
+                        return uses[0]
+                    await asyncio.sleep(RECALL_AGAIN_S)
+        except TimeoutError:
+            return None
 
     async def set(self, sequence: SequenceDesc, to: tuple[int, bool] | None = None) -> Counter:
         """Make all nodes discard their cached blocks of the sequence, and then set and return its counter.
@@ -312,13 +417,8 @@ class SequenceCache:
 
         async def write(txn: Txn) -> Counter:
             counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
-            clock = asyncio.get_running_loop().time
-            leases_end_s = clock() + LEASE_WAIT_S
-            holders = (self._node(),) if counter.holders is None else counter.holders
-            answers = await gather([self._ask(node, BlockQuestion([sequence.id], True)) for node in holders])
-            if None in answers:
-                await asyncio.sleep(leases_end_s - clock())
-            counter = _as_used(counter, answers[-1][0] if answers and answers[-1] else None)
+            holders = (self.node(),) if counter.holders is None else counter.holders
+            counter = as_used(counter, await self._recall(sequence, holders))
             made = Counter(
                 *(to or (counter.last_value, counter.is_called)), None if counter.holders is None else ()
             )
@@ -336,11 +436,11 @@ class SequenceCache:
         counters = list(map(self._counter, sequences, stored))
         places: dict[int, list[int]] = {}
         for at, counter in enumerate(counters):
-            places.setdefault(counter.holders[-1] if counter.holders else self._node(), []).append(at)
+            places.setdefault(counter.holders[-1] if counter.holders else self.node(), []).append(at)
         for node, some in places.items():
             uses = await self._ask(node, BlockQuestion([sequences[at].id for at in some], False))
             for at, use in zip(some, uses or (), strict=False):
-                counters[at] = _as_used(counters[at], use)
+                counters[at] = as_used(counters[at], use)
         return counters
 
     async def return_blocks(self, sequences: Sequence[SequenceDesc]) -> None:
@@ -350,13 +450,13 @@ class SequenceCache:
         """
         cached = [one for one in sequences if one.id in self._blocks and self._blocks[one.id].values]
         for sequence, counter in zip(cached, await self.read(cached), strict=True):
-            if counter.holders == (self._node(),):
+            if counter.holders == (self.node(),):
                 await self.set(sequence)
 
     # --- questions between nodes
 
     async def _ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
-        if node == self._node():
+        if node == self.node():
             return await self.answer(question)
         return None if self.peers is None else await self.peers.ask(node, question)
 
@@ -364,23 +464,8 @@ class SequenceCache:
         """Tell how far this node has used its blocks, and drop them if they are recalled."""
         uses: list[BlockUse | None] = []
         for block in map(self._blocks.get, question.sequence_ids):
-            uses.append(
-                BlockUse(block.values[block.used - 1], block.values[-1]) if block and block.values else None
-            )
+            uses.append(block.use() if block else None)
             if block and question.recall:
                 block.values = range(0)
                 block.recalls += 1
         return uses
-
-
-def _as_used(counter: Counter, use: BlockUse | None) -> Counter:
-    """Return the counter moved back to the last value that was actually handed out from its newest block."""
-    if use is None or not counter.is_called or use.last_taken != counter.last_value:
-        return counter
-    return msgspec.structs.replace(counter, last_value=use.last_used)
-
-
-def _turns_back(values: range, counter: Counter, committed: SequenceDesc) -> bool:
-    """Whether a block of values would move a NO CYCLE sequence backwards, against its committed increment."""
-    steps = (values[0] - counter.last_value, values.step)
-    return not committed.cycle and any(step * committed.increment < 0 for step in steps)

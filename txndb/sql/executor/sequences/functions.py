@@ -11,16 +11,25 @@ from functools import partial
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.bridge import CannotWaitError, wait
+from txndb.sql.bridge import CannotWaitError, is_bridged, wait
 from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.uses import counter_keys
-from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
-from txndb.sql.executor.sequences.cache import Counter, SequenceCache
+from txndb.sql.catalog.virtual import CatalogContext, SequenceDemand, SessionInfo
+from txndb.sql.executor.sequences.cache import Counter, Draw, SequenceCache
+from txndb.sql.executor.sequences.ordered import OrderedSequences
 from txndb.sql.functions.definition import CatalogFunction, added
 from txndb.sql.types.core import BOOL, INT8, OID, RECORD, REGCLASS
+
+
+class DrawNeededError(CannotWaitError):
+    """A statement in a shortcut needs values from the source of an ordered sequence."""
+
+    def __init__(self, draw: Draw) -> None:
+        super().__init__("functions that may block cannot be used here")
+        self.draw = draw
 
 
 class SequenceState:
@@ -32,6 +41,9 @@ class SequenceState:
         self._lock_changes = 0
         self._info = info
         self.current: dict[int, int] = {}
+        self.ordered: OrderedSequences | None = None
+        """None unless the session has `txndb.ordered_sequences` on."""
+        self.demand: SequenceDemand | None = None
         self.last: int | None = None
         """The sequence that was drawn from last."""
         self._drawn: list[tuple[int, int]] | None = None
@@ -64,6 +76,11 @@ class SequenceState:
         """Make the next calls return the recorded sequence values from `position` on again, in the same order."""
         self._replayed = position
 
+    def record_ahead(self, sequence: SequenceDesc, values: range) -> None:
+        """Add values to the recording, for the statement's next run."""
+        assert self._drawn is not None
+        self._drawn += [(sequence.id, value) for value in values]
+
     def stop_recording(self) -> None:
         self._drawn = None
 
@@ -81,6 +98,8 @@ class SequenceState:
 
     def nextval(self, sequence: SequenceDesc) -> int:
         drawn = self._drawn
+        if drawn and self.ordered is not None:
+            _bring_forward(drawn, self._replayed, sequence.id)
         at = self._replayed
         if (
             drawn is not None
@@ -89,15 +108,43 @@ class SequenceState:
             and not self.are_values_void()
         ):
             value: int | None = drawn[at][1]
+        elif self.demand is not None and (fetched := self.demand.fetched.get(sequence.id)):
+            value = fetched[0]
+            self.demand.fetched[sequence.id] = fetched[1:]
         else:
-            value = self.cache.cached_value(sequence)
+            value = self.cache.cached_value(
+                sequence, is_ordered=self.ordered is not None and sequence.cache == 1
+            )
         if value is None:
-            value = wait(self.cache.next_value(sequence, self._committed(sequence)))
+            value = self._fetch(sequence)
+        if self.demand is not None and sequence.id in self.demand.counts:
+            self.demand.counts[sequence.id] -= 1
         if drawn is not None:
-            drawn[at : at + 1], self._replayed = [(sequence.id, value)], at + 1
+            keeps_other = (
+                drawn and at < len(drawn) and drawn[at][0] != sequence.id and self.ordered is not None
+            )
+            drawn[at : at if keeps_other else at + 1] = [(sequence.id, value)]
+            self._replayed = at + 1
         self.current[sequence.id] = value
         self.last = sequence.id
         return value
+
+    def _fetch(self, sequence: SequenceDesc) -> int:
+        """Wait for a value. An ordered sequence's source is also asked for the rest of the announced demand."""
+        committed = self._committed(sequence)
+        if self.ordered is None or sequence.cache > 1:
+            return wait(self.cache.next_value(sequence, committed))
+        if not self.cache.can_order:
+            value = self.cache.cached_value(sequence)
+            return wait(self.cache.next_value(sequence, committed)) if value is None else value
+        demand = self.demand
+        draw = Draw(sequence, committed, 1 if demand is None else max(1, demand.counts.get(sequence.id, 0)))
+        if not is_bridged():
+            raise DrawNeededError(draw)
+        values = wait(self.ordered.next_values(draw))
+        if demand is not None:
+            demand.fetched[sequence.id] = values[1:]
+        return values[0]
 
     async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:
         """Return the last value of each of these sequences that has been used, by id."""
@@ -119,6 +166,14 @@ class SequenceState:
         """Forget the session's sequence values, for DISCARD SEQUENCES."""
         self.current.clear()
         self.last = None
+
+
+def _bring_forward(drawn: list[tuple[int, int]], at: int, sequence_id: int) -> None:
+    """Move a sequence's next recorded value to `at`. Values are fetched sequence by sequence, but used row by row."""
+    for later in range(at, len(drawn)):
+        if drawn[later][0] == sequence_id:
+            drawn.insert(at, drawn.pop(later))
+            return
 
 
 def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:

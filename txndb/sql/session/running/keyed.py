@@ -7,13 +7,16 @@ again.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from txndb.primitives.datum import Datum
+from txndb.sql.bridge import interruptible
 from txndb.sql.executor.by_key.access import NeedsExecutorError, Outcome
 from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.context import StatementState
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.sequences.functions import DrawNeededError
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.blocks.block_state import ReadMode
@@ -73,6 +76,11 @@ class KeyedExecution:
 
     async def finish(self) -> Outcome | None:
         """Run the statement to its end. Return None if the general executor has to run it from the start."""
+        if type(self._run.error) is DrawNeededError and self._run.new_rows is None:
+            self._run.error = None
+            self.mark.undo_in_memory()
+            if (outcome := await interruptible(partial(self.call))) is not None:  # There `nextval` can wait.
+                return outcome
         outcome = await self._run.finish(self._call_again)
         if outcome is None:
             leave_shortcut(self._context, Shortcut.BY_KEY, self._run.error or NeedsExecutorError(), self.mark)

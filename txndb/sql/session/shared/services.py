@@ -23,6 +23,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.references.cache import ReferenceCache
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
+from txndb.sql.executor.sequences.ordered import OrderedSequences
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.lifting import Lifting, confirm_lifting
@@ -229,6 +230,7 @@ class SqlServices:
         self.folded: Cache[Folded] = Cache(FOLDED_CACHE_SIZE)
         """The folded form of each (text, parameter types) that has lists."""
         self.host = host
+        self.ordered_sequences = OrderedSequences(self.sequences, host.spawn)
         self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self._shared: dict[type, object] = {}

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Final
+
 from txndb.errors import TxndbError
+from txndb.sql.executor.sequences.functions import DrawNeededError
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import end_statement
 from txndb.sql.session.planning.planner import Planner
 from txndb.sql.session.shared.abort_causes import abort_cause
 from txndb.sql.session.shortcuts.batching.queues import BatchQueues, enqueue
+from txndb.sql.session.shortcuts.batching.sequence_wait import SequenceWait
 from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
+
+DRAWS_MAX: Final = 4
+"""A statement runs alone if it has to ask the sources of ordered sequences more often than this."""
 
 
 class Submitter:
@@ -21,12 +29,16 @@ class Submitter:
         self._services = context.services
         self._queues = self._services.shared(BatchQueues)
 
-    def submit(self, statement: BatchedStatement) -> bool:
+    def submit(self, statement: BatchedStatement, draws: int = 0) -> bool:
         """Run a statement until it needs keys, and queue it for a batch. Return False if it has failed before that."""
         statement.start()
-        if statement.error is not None:
+        if statement.error is None:
+            enqueue(self._services, self._queues, statement)
+        elif isinstance(statement.error, DrawNeededError) and draws < DRAWS_MAX:
+            again = partial(self.submit, statement, draws + 1)
+            statement.holder = SequenceWait(statement, statement.error.draw, again)
+        else:
             return False
-        enqueue(self._services, self._queues, statement)
         return True
 
     def succeed(self, statement: BatchedStatement, spent_us: int) -> Result:
