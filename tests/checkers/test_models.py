@@ -357,6 +357,14 @@ def test_monotonic_checker_detects_anomalies_in_timestamped_rows() -> None:
     assert _anomalies("monotonic", later + read + "]") == ["not-monotonic"]
 
 
+def test_ordered_ids_must_rise_unless_their_calls_overlap() -> None:
+    first = '0 invoke generate "ordered"; '
+    second = '1 invoke generate "ordered"; '
+    assert _anomalies("unique-ids", f"{first}0 ok generate 2; {second}1 ok generate 1") == ["out-of-order"]
+    assert _anomalies("unique-ids", f"{first}{second}0 ok generate 2; 1 ok generate 1") == []
+    assert _anomalies("unique-ids", f"{first}0 ok generate 2; 1 invoke generate; 1 ok generate 1") == []
+
+
 def test_unique_ids_checker_detects_a_duplicate_id() -> None:
     text = "0 invoke generate; 0 ok generate 1; 1 invoke generate; 1 ok generate "
     assert _anomalies("unique-ids", text + "2") == []

@@ -40,6 +40,7 @@ EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "restarts": {"generate", "move", "read"},
     "rw": {"txn"},
     "batches": {"read", "write", "cas"},
+    "ordered-ids": {"generate"},
     "paths": {"insert", "read"},
     "snapshots": {"late read", "rebuild", "txn"},
     "skew": {"insert", "read"},
@@ -137,6 +138,11 @@ INVALID_HISTORIES: list[tuple[str, str, list[tuple[Any, ...]]]] = [
             *_completed_call(0, "dequeue", None, 1),
             *_completed_call(1, "dequeue", None, 1),
         ],
+    ),
+    (
+        "ordered-ids",
+        _BROKEN,
+        [*_completed_call(0, "generate", "ordered", 2, 0), *_completed_call(1, "generate", "ordered", 1, 0)],
     ),
     ("restarts", _STALE, [*_completed_call(0, "move", None, 2), *_completed_call(1, "generate", None, 7)]),
     (

@@ -64,6 +64,8 @@ LOCK_WORKLOADS: Final = ("locks", "queue", "restarts", "skew")
 A separate random generator chooses among them, so that they do not affect a seed's other options.
 """
 LOCK_WORKLOADS_SHARE: Final = 0.2
+ORDERED_IDS: Final = "ordered-ids"
+ORDERED_IDS_SHARE: Final = 0.06
 PATHS: Final = "paths"
 """The name of the workload that tests the planner's access paths and join methods."""
 PATHS_SHARE: Final = 0.06
@@ -92,6 +94,7 @@ SQL_WORKLOADS: Final = (
     READERS,
     SNAPSHOTS,
     APPLICATION,
+    ORDERED_IDS,
 )
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
@@ -514,6 +517,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return READERS
     if sql and derive(seed, SNAPSHOTS).random() < SNAPSHOTS_SHARE:
         return SNAPSHOTS
+    if sql and derive(seed, ORDERED_IDS).random() < ORDERED_IDS_SHARE:
+        return ORDERED_IDS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
@@ -779,7 +784,7 @@ def _draw_yield_delay(seed: int, faults: list[str]) -> int:
 
 
 def _draw_page_rows(rng: Random, workload: str) -> int:
-    return 0 if workload == LONG_TABLES else rng.choice(PAGES_ROWS)
+    return 0 if workload in (LONG_TABLES, ORDERED_IDS) else rng.choice(PAGES_ROWS)
 
 
 def _draw_moved(rng: Random, kinds: list[str]) -> list[str]:

@@ -62,10 +62,11 @@ from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
 from txndb.sim.traffic import Traffic
-from txndb.sim.versions import version_ahead
+from txndb.sim.versions import all_use, version_ahead
 from txndb.sim.watchers.placement import false_suspicion, misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.workloads import MAKERS, Workload
+from txndb.workloads.orderedids import OrderedIds
 from txndb.workloads.snapshots import use_postgres18
 from txndb.workloads.verdicts import judge
 
@@ -148,6 +149,8 @@ class World:
         self.workload: Workload = make(derive(options.seed, "workload"))
         for name, value in options.workload_parameters:
             Variant(self.workload, name, value).put()
+        if isinstance(self.workload, OrderedIds):
+            self.workload.is_upgraded = partial(all_use, self.hosts, Since.ORDERED_SEQUENCES)
         think_us = options.think_us or derive(options.seed, "think").choice((50_000, 150_000, 400_000))
         self._traffic = Traffic(self.loop, self.workload, think_us)
         total_us = round(options.seconds * 1e6)

@@ -22,6 +22,7 @@ from txndb.workloads.migrations import Migrations
 from txndb.workloads.monotonic import Monotonic
 from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
+from txndb.workloads.orderedids import OrderedIds
 from txndb.workloads.paths import Paths
 from txndb.workloads.queue import Queue
 from txndb.workloads.readers import Readers
@@ -50,6 +51,7 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "monotonic": Monotonic,
     "multi-register": MultiRegister,
     "mutex": Mutex,
+    "ordered-ids": OrderedIds,
     "paths": Paths,
     "queue": Queue,
     "readers": Readers,

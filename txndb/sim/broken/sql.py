@@ -91,6 +91,19 @@ def _ids_without_skipping(key: bytes) -> tuple[int, int, int] | None:
     return decode_table_prefix(key.replace(encode_int(GROUP_INDEX_ID), encode_int(GROUP_INDEX_ID + 1), 1))
 
 
+_cached_value = SequenceCache.cached_value
+
+
+def _value_without_lease(
+    self: SequenceCache, sequence: SequenceDesc, *, is_ordered: bool = False
+) -> int | None:
+    """Let a source hand out its block without checking its lease."""
+    block = self._blocks[sequence.id]
+    if is_ordered and block.is_source:
+        block.lease_end_us = self.monotonic_us() + 1_000
+    return _cached_value(self, sequence, is_ordered=is_ordered)
+
+
 async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
     """Read a sequence's counter without locking it, so that two nodes can hand out the same numbers."""
     return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
@@ -153,6 +166,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "H2": [Variant(BucketMerge, "_horizon", lambda self: None)],
     "K8": [Variant(LockRows, "_choose", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
+    "Y11": [Variant(SequenceCache, "cached_value", _value_without_lease)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
     "D7": [Variant(backfill, "each_row", _each_row_unlocked)],
     "sequence-unlocked": [Variant(SequenceCache, "_locked", _counter_unlocked)],

@@ -726,6 +726,20 @@ CANARIES: Final = (
         caught_by="checker of unique-ids",
     ),
     Canary(
+        "Y11",
+        "the source of an ordered sequence does not check its lease",
+        scene=Scene(
+            "ordered-ids",
+            "isolate",
+            seconds=20.0,
+            fault_every_us=7_000_000,
+            fault_lasts_us=6_000_000,
+            think_us=400_000,
+            workload_parameters=(("unordered_share", 0.0),),
+        ),
+        caught_by="checker of ordered-ids",
+    ),
+    Canary(
         "sequence-kept",
         "setval() does not invalidate numbers cached by nodes",
         scene=Scene("restarts"),
