@@ -114,6 +114,18 @@ def test_failed_statement_keeps_no_value_for_the_next(world):
     assert world.execute(session, NEXT) == [(last + 1,)]
 
 
+def test_insert_draws_anew_if_its_table_was_locked_while_it_waited_for_the_source(world):
+    session = world.connect(2)
+    for _ in range(2):
+        world.run(session.execute(INSERT, ("a",)))
+    world.network.clog([(3, 2)], 250_000)
+    insert = world.start(session.execute(INSERT, ("b",)))
+    world.at(1, "BEGIN", "LOCK TABLE t IN EXCLUSIVE MODE", "INSERT INTO t (v) VALUES ('c')", "COMMIT")
+    assert not insert.done()
+    world.finish(insert)
+    assert world.at(1, "SELECT id, v FROM t WHERE id > 3 ORDER BY id") == [(5, "c"), (6, "b")]
+
+
 def test_batched_insert_can_time_out_while_it_waits_for_the_source(world):
     session = world.connect(2)
     world.execute(session, "SET statement_timeout = 100")

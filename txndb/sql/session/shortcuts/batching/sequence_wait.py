@@ -10,7 +10,7 @@ from txndb.sql.session.shortcuts.batching.statement import BatchedStatement
 
 
 class SequenceWait:
-    """Adds the values to the statement's recording, and submits it again. After any failure it runs alone."""
+    """Adds the values to the statement's recording, and submits it again. It runs alone if it cannot use them."""
 
     def __init__(self, statement: BatchedStatement, draw: Draw, submit: Callable[[], bool]) -> None:
         self._statement = statement
@@ -29,7 +29,7 @@ class SequenceWait:
             scheduler = context.services.scheduler
             began_us = scheduler.now_us()
             context.sequences.record_ahead(self._sequence, values.result())
-            is_submitted = self._submit()
+            is_submitted = not context.sequences.are_values_void() and self._submit()
             scheduler.charge(context.flow.tenant, began_us)
             if is_submitted:
                 return
