@@ -97,7 +97,9 @@ class DdlAttempt:
                 shared.append(descriptor)
         await self.queue(shared)
         lookups = self._all_lookups()
-        only_read = lookups if not self._is_ddl else NO_KEYS if shared else self._only_read_by(changed)
+        only_read = lookups
+        if self._is_ddl:
+            only_read = NO_KEYS if shared else self._only_read_by(changed)
         if not (self._is_current() and self._use.may_keep(lookups - only_read, only_read)):
             raise _StartAgainError
 
