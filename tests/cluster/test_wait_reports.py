@@ -71,6 +71,21 @@ def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transac
         assert not notices
 
 
+@pytest.mark.parametrize("statement", ["ALTER TABLE t ADD w INT", "CREATE INDEX ON t (v)", "BEGIN; LOCK t"])
+@pytest.mark.parametrize("last", ["SELECT", "SELECT pg_sleep(5)"])
+def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(statement: str, last: str) -> None:
+    world = leased()
+    holder = world.connect(2)
+    migration, notices = listening(world, 3)
+    [(pid,)] = world.execute(holder, "BEGIN ISOLATION LEVEL READ COMMITTED", WRITE, "SELECT pg_backend_pid()")
+    world.start(holder.execute(last))
+    for sql in statement.split("; "):
+        world.start(migration.execute(sql))
+        world.wait(0.1)
+    world.wait(3)
+    assert [notice.message.partition(",")[0] for notice in notices] == [f"waiting for process {pid}"]
+
+
 def test_lock_wait_notice_names_the_transaction_at_the_head_of_the_wait_chain_once_it_is_idle() -> None:
     world = leased(tables=("t", "u"))
     holder = world.connect(1)

@@ -12,6 +12,7 @@ from txndb.console.peers import ask_all
 from txndb.console.query import ROWS, Query
 from txndb.console.units import duration, size
 from txndb.memory.budget import MemoryKind
+from txndb.sql.catalog.activity import SessionState
 
 _LOG: Final = "console log"
 _WORKING_KINDS: Final = tuple(MemoryKind)
@@ -33,11 +34,13 @@ class ActivityPages:
         now_us = self._node.env.time.wall_us()
         by_pid = {one.process_id: one for one in survey.sessions}
         pairs = [(pid, other) for pid, others in survey.blocking().items() for other in others]
+        awaiting_metadata = {wait.attempt for wait in survey.metadata_waits}
         waits = [
             (
                 pid,
                 tag("code", by_pid[pid].query),
                 duration(now_us - by_pid[pid].query_us),
+                _lock_kind(by_pid[pid], awaiting_metadata),
                 other,
                 _session_state(by_pid[other].state),
             )
@@ -55,7 +58,7 @@ class ActivityPages:
             )
             for one in shown
         ]
-        wait_heads = ">pid", "*statement", ">running for", ">blocked by", "which is"
+        wait_heads = ">pid", "*statement", ">running for", "lock", ">blocked by", "which is"
         heads = ">pid", "user", "application", "state", ">transaction age", "*last statement"
         title = f"Sessions of all nodes ({len(by_pid):,})"
         note = "The oldest transaction comes first."
@@ -120,3 +123,9 @@ class ActivityPages:
 
 def _session_state(text: str) -> Html:
     return state(text, _SESSION_STATES.get(text, "warning"))
+
+
+def _lock_kind(waiter: SessionState, awaiting_metadata: set[bytes]) -> str:
+    if waiter.attempt in awaiting_metadata:
+        return "metadata"
+    return "row" if waiter.wants is None else "advisory"

@@ -61,6 +61,11 @@ KEPT = [
     ),
     ("", "INSERT INTO child (t) VALUES (1)", "ALTER TABLE t ALTER v TYPE text"),
     ("", "SELECT nextval('child_k_seq')", "ALTER SEQUENCE child_k_seq RESTART"),
+    (
+        "ALTER TABLE u ADD n int GENERATED ALWAYS AS IDENTITY",
+        "INSERT INTO u VALUES (2)",
+        "ALTER SEQUENCE u_n_seq INCREMENT 2",
+    ),
     ("", "CREATE VIEW fees AS SELECT fee()", "DROP FUNCTION fee CASCADE"),
     ("", "CREATE TEMPORARY VIEW seen AS SELECT v FROM t", "ALTER TABLE t DROP v CASCADE"),
     ("", WRITE, "CREATE PUBLICATION everything FOR ALL TABLES"),

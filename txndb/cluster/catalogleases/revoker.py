@@ -18,7 +18,6 @@ from txndb.cluster.catalogleases.rows import (
     read_own_row,
     read_rows,
 )
-from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
@@ -130,7 +129,7 @@ class Revoker:
 
         `version` is the latest committed catalog version, which the DDL is about to replace.
         """
-        if isinstance(lease, UserLease) and not lease.read_set_is_current():
+        if not lease.read_set_is_current():
             raise ddl.attempt.fail(
                 "a concurrent schema change affected an object while this transaction read it"
             )

@@ -85,7 +85,7 @@ class UserLease(CatalogLease):
     has used (D9).
     """
 
-    __slots__ = ("_latest_use", "age", "earlier", "held")
+    __slots__ = ("_latest_use", "age", "held")
 
     def __init__(self, latest_use: LatestUse, held: HeldLease, age: Age | None) -> None:
         super().__init__(held.catalog, held.catalog.version, held.not_before, TIMESTAMP_MAX)
@@ -93,10 +93,6 @@ class UserLease(CatalogLease):
         self.held = held
         self.age = age
         """The age of the read-write transaction, or None for a snapshot."""
-        self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
-        """One pair for each catalog version that this share has moved away from: the keys looked up in that version,
-        and the keys that DDL has changed since. The first set can still grow after the move.
-        """
 
     @property
     def not_after(self) -> Timestamp:
@@ -121,20 +117,6 @@ class UserLease(CatalogLease):
         if lookups is None:
             return noted.union(*self.planned)
         return lookups.kept_keys().union(lookups.noted_keys(noted), *map(lookups.running_keys, self.planned))
-
-    def close_noted(self) -> bool:
-        if self.earlier:
-            if not self.read_set_is_current():
-                return False
-            for noted, _ in self.earlier:
-                self.noted |= noted
-                noted.clear()
-        return not self.noted or super().close_noted()
-
-    def end_statement(self, *, has_cursors: bool) -> None:
-        super().end_statement(has_cursors=has_cursors)
-        if self.earlier and not has_cursors and self.lookups is not None and self.read_set_is_current():
-            self.earlier = ()  # Nothing is left that could look into an earlier version.
 
     def has_run_out(self, newest_read_ts: int = 0) -> bool:
         return max(self._latest_use.clock.latest(), newest_read_ts) > self.held.not_after - RENEWAL_MARGIN
@@ -171,11 +153,6 @@ class UserLease(CatalogLease):
         if self.earlier and not self.read_set_is_current():
             return False
         return max(self._latest_use.clock.latest(), newest_read_ts + 1) <= self.not_after
-
-    def read_set_is_current(self) -> bool:
-        """Return whether no look-up in an earlier version found an object that has changed since."""
-        keys_of = frozenset if self.lookups is None else self.lookups.noted_keys
-        return all(changed.isdisjoint(keys_of(noted)) for noted, changed in self.earlier if noted)
 
     def note_use(self, at: Timestamp) -> None:
         if at > self._latest_use.recorded_ts:

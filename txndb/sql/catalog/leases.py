@@ -49,6 +49,7 @@ class CatalogLease:
         "attempt",
         "catalog",
         "changes",
+        "earlier",
         "is_private",
         "lookups",
         "no_wound",
@@ -75,6 +76,10 @@ class CatalogLease:
         """
         self.noted: set[LookupKey] = set()
         """The catalog look-ups that the transaction made while executing statements, as opposed to planning them."""
+        self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
+        """One pair for each catalog version that this lease has moved away from: the keys looked up in that version,
+        and the keys that DDL has changed since. The first set can still grow after the move.
+        """
         self.changes: frozenset[LookupKey] | None = None
         """The catalog look-ups whose results the transaction's own DDL changes. It is set when the transaction is about
         to commit.
@@ -99,8 +104,18 @@ class CatalogLease:
         while self.lookups is not None and len(self.lookups.of_ddl) > ddl_count:
             self.lookups.of_ddl.popitem()
 
+    def read_set_is_current(self) -> bool:
+        """Return whether no look-up in an earlier version found an object that has changed since."""
+        keys_of = frozenset if self.lookups is None else self.lookups.noted_keys
+        return all(changed.isdisjoint(keys_of(noted)) for noted, changed in self.earlier if noted)
+
     def close_noted(self) -> bool:
         """Move the look-ups of `noted` to `planned`, and return True, unless one of them is outdated."""
+        if self.earlier and not self.read_set_is_current():
+            return False
+        for noted, _ in self.earlier:
+            self.noted |= noted
+            noted.clear()
         if self.noted:
             self.planned[frozenset(self.noted)] = self.catalog
             self.noted.clear()
@@ -109,7 +124,7 @@ class CatalogLease:
     def end_statement(self, *, has_cursors: bool) -> None:
         """At READ COMMITTED, keep of the running statement's look-ups only what rule Y7 demands."""
         lookups = self.lookups
-        if lookups is None or not self.close_noted():
+        if lookups is None or ((self.noted or self.earlier) and not self.close_noted()):
             return
         (lookups.of_writers if lookups.has_written else lookups.of_queries).update(self.planned)
         if lookups.has_defined and lookups.is_exact:
@@ -118,6 +133,7 @@ class CatalogLease:
             lookups.of_cursors.update(self.planned)
         else:
             lookups.of_cursors.clear()
+            self.earlier = ()  # Nothing is left that could look into an earlier version.
         self.planned.clear()
         lookups.may_write = lookups.has_written = False
         lookups.is_exact = lookups.has_defined = lookups.runs_ddl = False

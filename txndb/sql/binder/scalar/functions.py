@@ -36,6 +36,7 @@ from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.text_search import database_search_objects, with_search_objects
+from txndb.sql.catalog.uses import counter_keys
 from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
@@ -410,6 +411,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
 
 def identity_value(st: BindContext, sequence_id: int) -> Expr:
     """Bind the next value of an identity column, which needs no privilege on the sequence."""
+    st.catalog.note(counter_keys(sequence_id))
     return _catalog_call(st, "nextval", [Const(REGCLASS, sequence_id)], _IDENTITY)
 
 
