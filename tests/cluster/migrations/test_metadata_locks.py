@@ -230,6 +230,7 @@ def test_transaction_waits_for_the_renewal_of_an_expired_lease(world, statement)
     "statements",
     [
         ["SELECT nextval('child_k_seq')"],
+        ["SET default_transaction_isolation = 'repeatable read'", "SELECT nextval('child_k_seq')"],
         ["BEGIN", "SELECT min(nextval(pg_get_serial_sequence('child', 'k'))) FROM t"],
         ["INSERT INTO child DEFAULT VALUES RETURNING k"],
         ["INSERT INTO u VALUES (nextval('child_k_seq') + 1) RETURNING k - 1"],
@@ -293,3 +294,10 @@ def test_statement_starts_again_if_its_function_has_waited_for_a_rewrite(world, 
     assert migration.send(REWRITE, within_s=0.2) == caller.send("BEGIN", statement, within_s=0.2) == WAITS
     reader.do("COMMIT")
     assert (migration.outcome(), caller.outcome(), caller.rows) == (OK, OK, [(60,)])
+
+
+def test_idle_reader_does_not_keep_the_writers_of_a_rewritten_table_waiting(world):
+    reader, migration, writer = Client(world, 2, "BEGIN", "TABLE t"), Client(world, 1), Client(world, 3)
+    assert migration.send(REWRITE) == WAITS
+    assert writer.send(WRITE, within_s=1) == migration.outcome() == OK
+    assert reader.do("SELECT sum(v) FROM t") == [(61,)]

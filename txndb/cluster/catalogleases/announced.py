@@ -44,6 +44,8 @@ class AnnouncedLock:
     """The waiters that go before the request, which therefore waits for them too."""
     outlasting: set[UserLease] | None = None
     """While the request is withdrawn, the users that have outlasted it."""
+    waits_for_finished: bool = True
+    """Whether the request waits for finished queries. If writers are shut out meanwhile, only its first try does."""
 
     @property
     def age(self) -> Age:
@@ -99,10 +101,12 @@ class AnnouncedLocks:
             self._on_keys_changed()
         if announcement.is_withdrawn:
             lock.passing.clear()
+            lock.waits_for_finished = not lock.granted
             if lock.outlasting is None:
                 lock.outlasting = {user for user, _, _ in self._blockers(lock)}
         else:
             lock.outlasting = None
+            lock.waits_for_finished |= is_new
             self._choose_passing(lock, is_new=is_new)
         self._abort_deadlocked(lock)
         if not (lock.granted or lock.wanted):
@@ -171,7 +175,7 @@ class AnnouncedLocks:
         """Return whether a request waits for a transaction that holds none of its keys."""
         if waiter in lock.passing:
             return True
-        if user.lookups is None or user.attempt in lock.announcement.in_cycle:
+        if user.lookups is None or not lock.waits_for_finished or user.attempt in lock.announcement.in_cycle:
             return False
         return user.lookups.has_seen(lock.wanted) and not (waiter and self._waits_for_grant(waiter, lock))
 

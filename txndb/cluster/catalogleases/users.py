@@ -197,7 +197,7 @@ class Users:
         """Raise `InternalError` if a transaction ignores changes of a table that it has written (invariant 9)."""
         for user, attempt in self.without_wounds():
             lookups = user.lookups
-            if lookups is None or lookups.runs_ddl or lookups.is_exact or not attempt.buffer.has_writes:
+            if lookups is None or user.runs_ddl or lookups.is_exact or not attempt.buffer.has_writes:
                 continue
             for table in map(user.catalog.descriptors.get, _written_table_ids(attempt)):
                 if not isinstance(table, TableDesc) or table.strategy:

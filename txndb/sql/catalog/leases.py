@@ -56,6 +56,7 @@ class CatalogLease:
         "not_before",
         "noted",
         "planned",
+        "runs_ddl",
         "version",
     )
 
@@ -89,6 +90,8 @@ class CatalogLease:
         self.no_wound = False
         """Whether the transaction and DDL wait for each other (rule Y5). Only then is `attempt` set."""
         self.attempt: bytes
+        self.runs_ddl = False
+        """Whether a tentative DDL statement is running, whose look-ups and changes the lease does not know yet."""
         self.lookups: StatementLookups | None = None
         """At READ COMMITTED, the look-ups of earlier statements, which have left `planned` and `noted` (rule Y7)."""
 
@@ -136,7 +139,7 @@ class CatalogLease:
             self.earlier = ()  # Nothing is left that could look into an earlier version.
         self.planned.clear()
         lookups.may_write = lookups.has_written = False
-        lookups.is_exact = lookups.has_defined = lookups.runs_ddl = False
+        lookups.is_exact = lookups.has_defined = False
 
     def has_run_out(self, newest_read_ts: int = 0) -> bool:
         """Return whether the lease is at or near its expiry, so that a renewal is worth waiting for (rule Y8)."""

@@ -21,8 +21,6 @@ class StatementLookups:
     """Whether it writes or locks."""
     is_exact = False
     """Whether it works with descriptors instead of plans, so that no change of what it looks up may be ignored."""
-    runs_ddl = False
-    """Whether a DDL statement is running, whose catalog has changes that the transaction does not see yet."""
     has_defined = False
     """Whether it has changed the catalog."""
 

@@ -10,7 +10,8 @@ Invariant: a statement reads rows and takes effect only with look-ups that are i
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError, TxndbError
@@ -24,6 +25,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey, lookup_keys
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import descriptor_key, name_lock_key
@@ -198,12 +200,10 @@ async def run_in_turn(
     assert use.lease is not None
     if txn is None or not (use.lease.no_wound or always_queues):
         return await work(DdlAttempt(block))
-    if use.lease.lookups is not None and is_ddl:
-        use.lease.lookups.runs_ddl = True
     mark = StatementMark(transactions.context)
     lookup_mark = use.lease.mark()
     is_in_nobodys_way = use.lease.is_unused() and not transactions.context.locks.held()
-    with transactions.subtransaction(block) as savepoint:
+    with _running_ddl(use.lease), transactions.subtransaction(block) as savepoint:
         has_waited = False
         while True:
             attempt = DdlAttempt(block, is_tentative=True, is_ddl=is_ddl)
@@ -226,6 +226,16 @@ async def run_in_turn(
         elif has_waited and is_ddl and not txn.has_writes:  # IF NOT EXISTS has skipped the statement.
             await txn.release_unused_locks(savepoint.locks)
     return outcome
+
+
+@contextmanager
+def _running_ddl(lease: CatalogLease) -> Iterator[None]:
+    was_running = lease.runs_ddl
+    lease.runs_ddl = True
+    try:
+        yield
+    finally:
+        lease.runs_ddl = was_running
 
 
 async def _undo(transactions: Transactions, block: Block, savepoint: SavepointMark) -> None:

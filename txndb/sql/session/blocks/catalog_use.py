@@ -474,7 +474,7 @@ class CatalogUse:
         lease = self.lease
         if lease is None or not lease.no_wound:
             return True
-        if lease.lookups is None or lease.lookups.runs_ddl:
+        if lease.runs_ddl:
             lease.noted |= counter_keys(sequence.id)
             return True
         assert self.catalog is not None
