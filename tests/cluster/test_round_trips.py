@@ -106,6 +106,13 @@ def test_pipeline_of_statements_on_primary_keys_needs_one_round_trip(begin, coun
     assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(30,)]
 
 
+def test_pipeline_that_skips_rows_releases_their_locks_together(count_rounds):
+    world, session, _ = shop()
+    world.execute(session, "BEGIN ISOLATION LEVEL READ COMMITTED")
+    sql = "INSERT INTO parents VALUES ($1, 1) ON CONFLICT DO NOTHING"
+    assert count_rounds(world, session.pipeline(sql, [(key,) for key in range(11, 31)])) <= 4
+
+
 @both_levels
 def test_cascades_that_run_row_by_row_need_no_round_trip_for_each_parent(begin, count_rounds):
     world, session, _ = shop()

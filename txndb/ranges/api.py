@@ -606,6 +606,7 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     token: bytes
     values: list[bytes | None]
     newest: Timestamp
+    """If the request only locks, this is the range's highest timestamp (rule K13), or 0 before cluster version 18."""
     skipped: tuple[bytes, ...] = ()
     """The keys that SKIP_LOCKED left out. Their values are None."""
     waited: bool = False

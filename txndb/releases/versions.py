@@ -213,6 +213,8 @@ class Since:
     ESTONIAN: Final = 17
     """Stored objects may use the Estonian text search configuration, dictionary and stemmer."""
 
+    GUARDS: Final = 18
+    """A request that only locks learns the range's highest timestamp, so that checks can read without locks (K13)."""
     METADATA_LOCKS: Final = 18
     """DDL waits for no-wound transactions instead of aborting them, and new ones wait for it (rules Y5 to Y7)."""
     ORDERED_SEQUENCES: Final = 18

@@ -356,6 +356,14 @@ class Txn(ReadView, Protocol):
         will commit above it.
         """
 
+    @property
+    def may_use_guards(self) -> bool:
+        """Whether a constraint's check may read without locks, once it has shut out conflicting writers (rule K13)."""
+
+    async def guarded_view(self, guard_keys: Sequence[bytes] = ()) -> UnlockedView:
+        """Lock keys EXCLUSIVE, and return an `unlocked_view`. Even if clocks are wrong, it shows the writes of all who
+        have held these keys, or the spans of `lock_span`. This needs `may_use_guards`."""
+
     def take_snapshot(self) -> TransactionSnapshot:
         """Begin snapshot isolation, at a timestamp above all acknowledged commits and all versions seen."""
 

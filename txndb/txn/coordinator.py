@@ -131,6 +131,15 @@ class Transaction:
             view.order_before_commit()
         return view
 
+    @property
+    def may_use_guards(self) -> bool:
+        return self.waits.releases_reads and self._gateway.version_in_use >= Since.GUARDS
+
+    async def guarded_view(self, guard_keys: Sequence[bytes] = ()) -> UnlockedRead:
+        await self._locker.lock_keys(guard_keys, Lock.EXCLUSIVE)
+        self.follow(self._locker.former_holders_ts)
+        return self.unlocked_view(at_once=True)
+
     def take_snapshot(self) -> TransactionSnapshot:
         self.snapshot = PinnedSnapshot(self._locker, self._reader)
         return self.snapshot

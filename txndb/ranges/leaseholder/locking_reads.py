@@ -6,7 +6,7 @@ release or pass on these locks are handled here too.
 
 from __future__ import annotations
 
-from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
+from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api, compat
 from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder import snapshot_reads
@@ -56,8 +56,8 @@ def _reply_unless_row_matches(parts: Parts, request: api.Get, handle: Handle) ->
 
 def _read_locked(parts: Parts, request: api.Get, entry: LockEntry, *, is_escalated: bool) -> Reply:
     if not request.want_values:
-        # The locks are for writes, whose bound will be above all versions here anyway (M3, T4).
-        return api.Values(entry.token, [], Timestamp(0), waited=entry.waited, is_escalated=is_escalated)
+        newest = parts.timestamps.highest_used()
+        return api.Values(entry.token, [], newest, waited=entry.waited, is_escalated=is_escalated)
     gathered = parts.reader.gather(request.keys, TIMESTAMP_MAX)
     if gathered is None:
         return api.ANSWER_TOO_LARGE
@@ -158,7 +158,7 @@ def on_lock_span(parts: Parts, request: api.LockSpan, handle: Handle) -> Reply:
     entry.origins.add_span(request.statement_id, EXCLUSIVE, request.start, request.end)
     if not parts.locking.acquire(entry, [(request.start, request.end, EXCLUSIVE)], handle, request):
         return DEFERRED
-    return api.Values(entry.token, [], Timestamp(0))
+    return api.Values(entry.token, [], parts.timestamps.highest_used())
 
 
 def on_escalate(parts: Parts, request: api.Escalate, handle: Handle) -> Reply:

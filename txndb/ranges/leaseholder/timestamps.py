@@ -81,6 +81,10 @@ class Timestamps:
         """Return the lowest timestamp from `candidate` on that is above every read and version here (M3, T5)."""
         return Timestamp(max(candidate, self.read_ts + 1, self._state.max_applied_ts + 1))
 
+    def highest_used(self) -> Timestamp:
+        """Return a timestamp at or above the commit of every transaction that has released a lock here (M4, K13)."""
+        return max(self.read_ts, self._state.max_applied_ts)
+
     def highest_allowed(self) -> Timestamp:
         """Return the highest timestamp that may be used now (T2)."""
         return self._clock.highest_allowed()

@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from txndb.sim.application.schema import LASTING_POSTS, ROWS
+from txndb.sim.application.schema import LASTING_POSTS, LASTING_TAGS, ROWS
 from txndb.sim.application.transaction import Transaction
 
 _INCREMENT: Final = "UPDATE counters SET n = n + 1 WHERE id = $1"
+_BOOK: Final = "INSERT INTO bookings VALUES ($1, int8range($2, $2 + 2))"
 
 
 async def transfer(txn: Transaction) -> None:
@@ -64,6 +65,31 @@ async def reserve(txn: Transaction) -> None:
     async with txn.block():
         [(count,)] = await txn.ask("SELECT n FROM counters WHERE id = $1 FOR UPDATE", "reserve")
         await txn.ask("UPDATE counters SET n = $1 WHERE id = $2", count + 1, "reserve")
+
+
+async def book(txn: Transaction) -> None:
+    """Book two rooms in any order, for days that nobody else wants."""
+    async with txn.block():
+        for room in txn.rng.sample((1, 2), 2):
+            await txn.ask(_BOOK, room, txn.rng.getrandbits(60))
+
+
+async def compete(txn: Transaction) -> None:
+    """Try to book days that other clients want at the same time."""
+    async with txn.block():
+        await txn.ask(_BOOK + " ON CONFLICT DO NOTHING", 0, _in_demand(txn))
+
+
+async def tag(txn: Transaction) -> None:
+    """Ensure existing tags in any order, and then one that may be new."""
+    async with txn.block():
+        for name in (*txn.rng.sample(range(LASTING_TAGS), 2), _in_demand(txn)):
+            await txn.ask("INSERT INTO tags (name) VALUES ($1) ON CONFLICT DO NOTHING", name)
+
+
+def _in_demand(txn: Transaction) -> int:
+    """Return one of two numbers, which change every second."""
+    return 3 * int(txn.record.began_s) + txn.rng.randrange(2)
 
 
 async def edit(txn: Transaction) -> None:
@@ -150,7 +176,9 @@ async def browse(txn: Transaction) -> None:
 
 REQUESTS: Final[dict[Callable[[Transaction], Awaitable[None]], int]] = {
     **dict.fromkeys((transfer, order, ship, comment, visit, log), 4),
-    **dict.fromkeys((publish, retract, reserve, edit, call, export, reconsider, browse), 2),
+    **dict.fromkeys(
+        (publish, retract, reserve, edit, call, export, reconsider, browse, book, compete, tag), 2
+    ),
     **dict.fromkeys((stage, invoice, audit, batch), 1),
 }
 """The kinds of transaction, with their weights."""

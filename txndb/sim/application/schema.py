@@ -11,6 +11,8 @@ ROWS: Final = 12
 """The number of accounts, and of customers."""
 LASTING_POSTS: Final = 2
 """The posts up to this id are never deleted."""
+LASTING_TAGS: Final = 3
+"""The tags below this number exist from the start."""
 SESSION_SETTINGS: Final = ("SET search_path = shop", "SET default_transaction_isolation = 'read committed'")
 
 SET_UP: Final = (
@@ -33,6 +35,8 @@ SET_UP: Final = (
     "CREATE TABLE counters (id text PRIMARY KEY, n int NOT NULL DEFAULT 0)",
     "CREATE TABLE invoices (number int PRIMARY KEY)",
     "CREATE TABLE events (id serial PRIMARY KEY, kind int)",
+    "CREATE TABLE bookings (room int, days int8range, EXCLUDE USING gist (room WITH =, days WITH &&))",
+    "CREATE TABLE tags (id serial PRIMARY KEY, name int UNIQUE)",
     "CREATE TABLE staging (n int)",
     "CREATE TABLE migrations (id serial PRIMARY KEY)",
     "CREATE FUNCTION price(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN n; END'",
@@ -49,6 +53,7 @@ SET_UP: Final = (
     f"INSERT INTO accounts SELECT generate_series(0, {ROWS - 1})",
     f"INSERT INTO customers SELECT generate_series(0, {ROWS - 1})",
     f"INSERT INTO posts (replies) SELECT 0 FROM generate_series(1, {LASTING_POSTS})",
+    f"INSERT INTO tags (name) SELECT generate_series(0, {LASTING_TAGS - 1})",
     "INSERT INTO products VALUES (1), (2)",
     "INSERT INTO counters VALUES ('reserve'), ('edit'), ('call'), ('stage'), ('reconsider')",
     "INSERT INTO rates VALUES (1, 20)",
@@ -63,6 +68,7 @@ COMMITS_STORED: Final = {
     "order": "SELECT count(*) FROM orders",
     "visit": "SELECT sum(visits) FROM customers",
     "invoice": "SELECT count(*) FROM invoices",
+    "book": "SELECT count(*) / 2 FROM bookings WHERE room > 0",
     "log": "SELECT count(*) FROM events WHERE kind = 0",
     "batch": "SELECT count(*) FROM events WHERE kind = 1",
     "comment": f"SELECT count(*) FROM comments WHERE post <= {LASTING_POSTS}",
@@ -80,6 +86,9 @@ MUST_BE_EMPTY: Final = {
         UNION ALL SELECT order_id, 1 FROM lines) t GROUP BY 1 HAVING sum(n) <> 0""",
     "a job was lost or done twice": """SELECT id FROM (SELECT id, -1 AS n FROM orders UNION ALL SELECT order_id, 1
         FROM jobs UNION ALL SELECT order_id, 1 FROM shipped) t GROUP BY 1 HAVING sum(n) <> 0""",
+    "two bookings overlap": """SELECT room FROM (SELECT room, days && lag(days) OVER (PARTITION BY room ORDER BY days)
+        AS overlaps_last FROM bookings) t WHERE overlaps_last""",
+    "a tag exists twice": "SELECT min(t::text) FROM tags t GROUP BY name + 0 HAVING count(*) > 1",
     "a post miscounts its comments": """SELECT id FROM (SELECT id, -replies AS n FROM posts
         UNION ALL SELECT post, 1 FROM comments) t GROUP BY 1 HAVING sum(n) <> 0""",
 }

@@ -1,23 +1,25 @@
 """Checks EXCLUDE constraints, such as `EXCLUDE (room WITH =, during WITH &&)`.
 
 The constraint is backed by an ordinary ordered index. Two rows can conflict only if they agree on the leading `WITH =`
-columns, so the check scans the entries with that prefix. The scan takes a shared lock, so one of two concurrent writers
-sees the other's row. Range values `WITH &&` are sorted, so that each is compared only with those that it may overlap.
+columns, so the check scans the entries with that prefix. Writers whose rows may conflict queue before it
+(`constraints.guards`), so the second one sees the first one's row. Range values `WITH &&` are sorted, so that each is
+compared only with those that it may overlap.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from functools import partial
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import cached_property, partial
 from typing import Any, Final, cast
 
 from txndb.encoding.keys import prefix_end
-from txndb.errors import SqlError, sql_error
+from txndb.errors import ConcurrentUpdateError, SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql.catalog.descriptors import column_type, table_fields
 from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.constraints.guards import guard_of, lock_guards
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.sort import Order, Sort
@@ -29,9 +31,9 @@ from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, SqlType, is_range
 from txndb.sql.types.nested.multiranges import NO_RANGES
-from txndb.sql.types.nested.ranges import EMPTY
+from txndb.sql.types.nested.ranges import EMPTY, key_span
 from txndb.sql.types.ordering import group_key
-from txndb.txn.api import Lock, ReadView
+from txndb.txn.api import Lock, ReadView, Span
 
 ENTRY_WORK: Final = 16
 """The cost of sorting or comparing one entry, counted in rows of an ordinary operator."""
@@ -59,6 +61,7 @@ class Exclusion:
         self._tests = [comparison(*pair) for pair in zip(operators, kinds, strict=True)]
         self._depth = next((at for at, one in enumerate(operators) if one != "="), len(operators))
         self._prefix = index.encoder(self._depth)
+        self._is_equal = [operator == "=" for operator in operators]
         swept = [at for at, one in enumerate(operators) if one == "&&" and is_range(kinds[at].oid)]
         self._swept = (swept[0], cast(Callable[[Datum], Any], sort_key(kinds[swept[0]]))) if swept else None
 
@@ -74,9 +77,30 @@ class Exclusion:
             return None
         return self._prefix(values[: self._depth])
 
+    def _start(self, prefix: bytes) -> bytes:
+        return prefix if self._depth else prefix + self._index.floor
+
+    @cached_property
+    def _encode(self) -> Callable[[Sequence[Datum]], bytes]:
+        return self._index.leading_encoder(len(self._is_equal))
+
+    def _equal_values(self, entry: Row) -> bytes:
+        """Encode an entry's columns `WITH =`."""
+        return self._encode(
+            [value if counts else None for value, counts in zip(entry, self._is_equal, strict=False)]
+        )
+
+    def _guards(self, row: Row) -> list[Span]:
+        """Return the row's guard, or none if its range is empty."""
+        entry = self._index.entry_values(row)
+        outside_prefix = self._equal_values(entry) if any(self._is_equal[self._depth :]) else b""
+        if not self._swept:
+            return [guard_of(outside_prefix)]
+        period = entry[self._swept[0]]
+        return [] if period == EMPTY else [guard_of(outside_prefix, key_span(period))]
+
     async def _entries(self, prefix: bytes, view: ReadView) -> list[tuple[bytes, Row]]:
-        start = prefix if self._depth else prefix + self._index.floor
-        pages = view.scan(start, prefix_end(prefix), lock=Lock.SHARED)
+        pages = view.scan(self._start(prefix), prefix_end(prefix), lock=Lock.SHARED)
         count = len(self._tests)
         found = [(key, self._index.decode(value)[:count]) async for page in pages for key, value in page]
         return [pair for pair in found if None not in pair[1]]
@@ -84,25 +108,40 @@ class Exclusion:
     def _conflict(self, one: Row, other: Row) -> bool:
         return all(test(a, b) for test, a, b in zip(self._tests, one, other, strict=False))
 
-    async def refuses(self, row: Row, view: ReadView) -> bool:
+    async def refuses(self, row: Row, x: ExecContext) -> bool:
         """Return whether inserting the row would violate the constraint. ON CONFLICT DO NOTHING asks this before it
         writes.
         """
         prefix = self._span(row)
+        if prefix is None:
+            return False
+        txn = txn_of(x)
+        mark = txn.lock_mark()
+        view = await lock_guards({self._start(prefix): self._guards(row)}, x)
+        if not await self._has_conflict(row, prefix, view):
+            return False
+        if txn.no_wound:
+            await txn.downgrade_locks(mark)
+        if txn.snapshot is not None and not await self._has_conflict(row, prefix, txn.snapshot.view()):
+            raise ConcurrentUpdateError
+        return True
+
+    async def _has_conflict(self, row: Row, prefix: bytes, view: ReadView) -> bool:
         own = self._index.entry_values(row)
-        return prefix is not None and any(
-            self._conflict(own, other) for _, other in await self._entries(prefix, view)
-        )
+        return any(self._conflict(own, other) for _, other in await self._entries(prefix, view))
 
     async def check(self, rows: Rows, x: ExecContext) -> None:
         """Raise 23P01 if one of these written rows conflicts with another row."""
         spans: dict[bytes, set[bytes]] = {}
+        guards: dict[bytes, list[Span]] = {}
         for row in rows:
-            await x.yield_to_loop(1)
+            await x.yield_to_loop(ENTRY_WORK)
             if (prefix := self._span(row)) is not None:
                 spans.setdefault(prefix, set()).add(self._index.full_key(row))
+                guards.setdefault(self._start(prefix), []).extend(self._guards(row))
+        view = await lock_guards(guards, x)
         for prefix, keys in spans.items():
-            await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
+            await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, view)], x)
 
     def entries_of(self, rows: Rows) -> Rows:
         """Return the index entries of those rows that can conflict with others."""
@@ -113,13 +152,7 @@ class Exclusion:
 
         The entries are sorted, so that only those stay in memory which may still conflict with a later one.
         """
-        is_equal = [operator == "=" for operator in self._index.index.operators]
-        encode = self._index.leading_encoder(len(is_equal))
-
-        def group_of(entry: Row) -> bytes:
-            return encode([value if counts else None for value, counts in zip(entry, is_equal, strict=False)])
-
-        keys: list[Batch] = [lambda rows, *_: list(map(group_of, rows))]
+        keys: list[Batch] = [lambda rows, *_: list(map(self._equal_values, rows))]
         if self._swept:
             at, order = self._swept
             keys.append(lambda rows, *_: [order(entry[at]) for entry in rows])
@@ -130,7 +163,7 @@ class Exclusion:
                 _Spooled(entries), keys, Order([(False, False)] * len(keys)), None
             ).batches(x):
                 for entry in batch:
-                    if (own_group := group_of(entry)) != group:
+                    if (own_group := self._equal_values(entry)) != group:
                         group = own_group
                         earlier = []
                     await x.yield_to_loop(ENTRY_WORK * (1 + len(earlier)))

@@ -24,6 +24,7 @@ from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.sequences.demand import announced, demand_for, draws_of
 from txndb.sql.executor.spill.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.spill.stores import as_list
+from txndb.sql.executor.writes.absent_keys import lock_absent_keys
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.plan.expr import is_volatile
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
@@ -121,7 +122,10 @@ class ExecutionSet:
                 keys += plan.first_keys(run)
                 self._hold(run.new_rows or [])
         changes_rows = plan.scan_target is not None
-        if not await txn_of(x).prefetch(keys) and changes_rows:
+        conflict = self._modify.dml.conflict
+        if conflict is not None and not conflict.updates and txn_of(x).no_wound:
+            await self._lock_absent_keys(runs)
+        elif not await txn_of(x).prefetch(keys) and changes_rows:
             raise NotASetError
         if (read_committed := read_committed_view(x.view)) is not None:
             read_committed.restart()
@@ -150,6 +154,12 @@ class ExecutionSet:
             return nullcontext()
         draws = draws_of(expr for row in rows.exprs for expr in row)
         return announced(env, demand_for(env, [(draws, params) for params in self._parameters]))
+
+    async def _lock_absent_keys(self, runs: list[KeyedRun]) -> None:
+        rows = [row for run in runs for row in run.new_rows or ()]
+        existing = await lock_absent_keys(txn_of(self._x), self._modify.target.keys_by_row(rows))
+        for run in runs:
+            run.existing_keys = existing
 
     def _hold(self, rows: Rows) -> Rows:
         """Count rows that stay in memory until the end of the set, and return them."""

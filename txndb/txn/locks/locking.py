@@ -54,7 +54,7 @@ def with_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
 class Locker:
     """Acquires key and span locks for one try of a transaction, and records the locks that were granted."""
 
-    __slots__ = ("attempt", "gateway", "newest_locked")
+    __slots__ = ("attempt", "former_holders_ts", "gateway", "newest_locked")
 
     def __init__(self, gateway: Gateway, attempt: Attempt) -> None:
         self.gateway = gateway
@@ -62,6 +62,8 @@ class Locker:
         attempt.footprint.check_above_count = uncounted_records(gateway.memory)
         self.newest_locked = Timestamp(0)
         """The newest commit timestamp among the values that `lock_keys` has locked and read."""
+        self.former_holders_ts = Timestamp(0)
+        """No former holder of a lock that was requested without a read has committed above this (rule K13)."""
 
     async def lock_for_write(self, keys: Sequence[bytes]) -> None:
         """Lock keys exclusively without reading them."""
@@ -263,11 +265,14 @@ class Locker:
             self.record_version(response.newest)
             if len(keys) <= READ_KEYS_MAX:
                 footprint.cache.add(zip(keys, response.values, strict=True), response.newest)
+        elif response.newest > self.former_holders_ts:
+            self.former_holders_ts = response.newest
 
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock [start, end) exclusively, range by range."""
         while start < end:
             start = await send_to_first_range(self.gateway.sender, (start, end), self._lock_span_in_range)
+        await self.limit_locks()
 
     async def _lock_span_in_range(self, descriptor: RangeDescriptor, start: bytes, end: bytes) -> bytes:
         """Lock a span that lies in one range, and return its end."""
@@ -285,7 +290,9 @@ class Locker:
             no_wound=attempt.waits.no_wound and self.gateway.version_in_use >= Since.METADATA_LOCKS,
         )
         response = await self.send(start, request, self.gateway.sender.deadline_us())
-        self.record_spans(descriptor, attempt.expect(response, api.Values).token, [(start, end)])
+        granted = attempt.expect(response, api.Values)
+        self.former_holders_ts = max(self.former_holders_ts, granted.newest)
+        self.record_spans(descriptor, granted.token, [(start, end)])
         self.record_mode([(start, end)], EXCLUSIVE)
         return end
 

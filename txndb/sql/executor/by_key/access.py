@@ -12,6 +12,7 @@ from txndb.sql.executor.codegen import Batch, Row, Rows
 from txndb.sql.executor.context import Bindings
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.scans.scan_spec import Program
+from txndb.sql.executor.writes.absent_keys import KeysByRow
 from txndb.txn.api import Lock, ScanOptions, Span
 from txndb.txn.upgrades import UpgradeHistory
 
@@ -82,6 +83,9 @@ class KeyAccess(Bindings, Protocol):
 
     def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
         """Lock keys exclusively and read them. Also make sure that `parents` exist, and stay until the commit."""
+
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+        """Like `claim`, for ON CONFLICT DO NOTHING. At READ COMMITTED, it acts as `lock_absent_keys` does."""
 
     def mark_locks(self) -> None:
         """Note that the locks from now on must not be held while the statement waits for another."""

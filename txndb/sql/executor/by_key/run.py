@@ -33,6 +33,7 @@ from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.context import SessionTransaction, StatementState
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView
+from txndb.sql.executor.writes.absent_keys import KeysByRow, lock_absent_keys
 from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, LockMark, ReadView, ScanOptions, Snapshot, Span, Txn
 from txndb.txn.coordinator import Transaction
@@ -54,6 +55,7 @@ class KeyedRun:
         "_work",
         "env",
         "error",
+        "existing_keys",
         "new_rows",
         "params",
     )
@@ -77,6 +79,8 @@ class KeyedRun:
         self.new_rows: Rows | None = None
         self.error: Exception | None = None
         """The exception that the function has raised. If `finish` gives up, it must reach `leave_shortcut`."""
+        self.existing_keys: dict[bytes, bytes] | None = None
+        """The result of `lock_absent_keys`, if the caller has run that for the new rows of DO NOTHING."""
         self._block = block
         self._txn: Transaction = txn  # type: ignore[assignment]
         """None for a snapshot, in which no function that locks is run."""
@@ -270,6 +274,24 @@ class KeyedRun:
             raise NeedsExecutorError
         return await txn.get(keys, Lock.EXCLUSIVE)
 
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+        txn = self._txn
+        if not txn.no_wound:
+            return self.claim(keys)
+        name = ("absent", *keys)
+        if (existing := self._fetched.get(name, self.existing_keys)) is not None:
+            return list(map(txn.buffered(keys).get, keys, map(existing.get, keys)))
+        mark = txn.lock_mark()
+        values = txn.get_at_once(keys, Lock.EXCLUSIVE, (), _is_absent)
+        if values is None or values.count(None) < len(keys):
+            self._need(name, self._lock_absent_keys, by_row(), None if values is None else mark)
+        return values
+
+    async def _lock_absent_keys(self, rows: KeysByRow, unwanted_since: LockMark | None) -> dict[bytes, bytes]:
+        if unwanted_since is not None:
+            await self._txn.downgrade_locks(unwanted_since)
+        return await lock_absent_keys(self._txn, rows)
+
     def mark_locks(self) -> None:
         if self._lock_mark is None and self._txn.no_wound:
             self._lock_mark = self._txn.lock_mark()
@@ -280,6 +302,10 @@ class KeyedRun:
 
 def _exists(value: bytes | None) -> bool:
     return value is not None
+
+
+def _is_absent(value: bytes | None) -> bool:
+    return value is None
 
 
 async def _restart() -> NoReturn:

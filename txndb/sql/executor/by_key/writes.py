@@ -230,7 +230,10 @@ class KeyedWrites:
         _check_claimable(keys)
         if updates and any(not index.primary for index in target.arbiters):
             access.mark_locks()  # See `ResultRelation._lock_unique_keys`.
-        stored = dict(zip(keys, access.claim(keys), strict=True))
+        values = (
+            access.claim(keys) if updates else access.claim_if_absent(keys, lambda: target.keys_by_row(rows))
+        )
+        stored = dict(zip(keys, values, strict=True))
         conflicting: list[Row | None] = []
         for row in rows:
             existing = None

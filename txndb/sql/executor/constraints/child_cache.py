@@ -4,9 +4,9 @@ A search for each key would cost a request or, without an index, a scan of the w
 as many of the upcoming keys as fit in memory.
 
 Invariant: for a cached key, the cache returns the rows that a new search would return. The search has locked them and
-their span, so only the transaction itself can change the result. The cache therefore notes each row that is written
-with a cached key, and compares its rows with the write buffer before it returns them. A write that a trigger rolls
-back needs no special care, because a note only names a candidate.
+keeps new ones out, so only the transaction itself can change the result. The cache therefore notes each row that is
+written with a cached key, and compares its rows with the write buffer before it returns them. A write that a trigger
+rolls back needs no special care, because a note only names a candidate.
 """
 
 from __future__ import annotations

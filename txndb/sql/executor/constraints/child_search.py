@@ -1,7 +1,8 @@
 """Finds and locks the child rows that refer to given keys of a foreign key's parent table.
 
 The search goes through an index that begins with the foreign key's columns, or else through the whole table. The
-searched span stays locked.
+searched span stays locked. Where it has the children of other parents too, a transaction below SERIALIZABLE locks only
+the rows that it finds: the existence keys of the removed keys keep new children out (rule K13).
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.types.context import SEQUENTIAL, EvalContext
 from txndb.sql.types.core import BOOL
 from txndb.sql.types.ordering import key_form
-from txndb.txn.api import Lock, ScanOptions, Txn
+from txndb.txn.api import Lock, ReadView, ScanOptions, Txn, existence_key_of
+from txndb.txn.buffer.key_set import KeySet
 
 KEYS_AT_ONCE = 2048
 FILTERED_KEYS_MAX: Final = 1024
@@ -133,18 +135,60 @@ class TableSearch:
     def find(
         self, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
     ) -> AsyncIterator[Rows]:
+        is_exact = self._depth == len(self._parent_column)
+        # The children of a reference table do not lock its existence keys.
+        if not is_exact and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
+            return self._find_guarded(removed, x, lock)
         if self._index is None:
-            return self._scan_table(removed, x, lock)
+            return (
+                await self._locked(rows, x, lock) async for rows in self._scan_table(removed, x, txn_of(x))
+            )
         return self._scan_index(self._index, removed, x, lock, needs_one=needs_one)
 
-    async def _scan_table(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
+    async def _find_guarded(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
+        """Find the children without locks, and then lock them. If one is gone by then, it may have got another primary
+        key, so the search is repeated."""
+        txn = txn_of(x)
+        codec = self.codec
+        returned = KeySet(txn.memory, txn.attempt_id)
+        is_complete = False
+        while not is_complete:
+            is_complete = True
+            view = await txn.guarded_view(list(map(existence_key_of, removed)))
+            async for seen in self._scan_unlocked(removed, x, view):
+                keys = codec.primary.unique_keys(seen)
+                keys = sorted(set(keys).difference(returned.among(keys)))
+                rows = await self._children_among(await txn.get(keys, lock), removed)
+                is_complete = is_complete and len(rows) == len(keys)
+                if rows:
+                    returned.add_all(codec.primary.unique_keys(rows))
+                    yield rows
+
+    async def _scan_unlocked(
+        self, removed: RemovedKeys, x: ExecContext, view: ReadView
+    ) -> AsyncIterator[Rows]:
+        index = self._index
+        if index is None:
+            async for rows in self._scan_table(removed, x, view):
+                yield rows
+            return
+        x.env.scans[self.codec.table.id, index.id] += len(removed)
+        spans = [(prefix, prefix_end(prefix)) for prefix in self._prefixes(index, removed)]
+        async for _, pairs in view.scan_spans(spans, ScanOptions()):
+            values: list[bytes | None] = [value for _, value in pairs]
+            if not index.primary:
+                values = await view.get([self.codec.row_key(index, entry) for _, entry in pairs])
+            yield await self._children_among(values, removed)
+            await x.yield_to_loop(SEARCH_WORK + len(pairs))
+
+    async def _scan_table(self, removed: RemovedKeys, x: ExecContext, view: ReadView) -> AsyncIterator[Rows]:
         codec = self.codec
         x.env.scans[codec.table.id, SEQUENTIAL] += 1
         program = self._program(removed, x)
         for span in codec.primary.spans:
-            async for batch in txn_of(x).scan(*span, lock=Lock.SHARED, program=program):
+            async for batch in view.scan(*span, lock=Lock.SHARED, program=program):
                 if rows := self._referring_rows([codec.decode(value) for _, value in batch], removed):
-                    yield await self._locked(rows, x, lock)
+                    yield rows
         await x.yield_to_loop(PAUSE_ROWS)  # A filter may have passed over many rows without a pause.
 
     def _program(self, removed: RemovedKeys, x: ExecContext) -> bytes:
@@ -167,15 +211,18 @@ class TableSearch:
         program = self._filters[count]
         return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
 
+    def _prefixes(self, index: IndexCodec, removed: RemovedKeys) -> list[bytes]:
+        encode = index.prefixes_encoder(self._depth)
+        columns = [self._parent_column[p] for p in index.columns[: self._depth]]
+        key_values = ([row[p] for p in columns] for row in removed.values())
+        return list(dict.fromkeys(prefix for values in key_values for prefix in encode(values)))
+
     async def _scan_index(
         self, index: IndexCodec, removed: RemovedKeys, x: ExecContext, lock: Lock, *, needs_one: bool
     ) -> AsyncIterator[Rows]:
         txn = txn_of(x)
         x.env.scans[self.codec.table.id, index.id] += len(removed)
-        encode = index.prefixes_encoder(self._depth)
-        columns = [self._parent_column[p] for p in index.columns[: self._depth]]
-        key_values = ([row[p] for p in columns] for row in removed.values())
-        prefixes = list(dict.fromkeys(prefix for values in key_values for prefix in encode(values)))
+        prefixes = self._prefixes(index, removed)
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 read = partial(txn.get, prefixes[first : first + KEYS_AT_ONCE], lock)
@@ -209,6 +256,9 @@ class TableSearch:
     ) -> Rows:
         """Return the rows that refer to the removed keys, among those whose index entries `read` returns."""
         values = await (read() if index.primary else self._follow_entries(index, read, txn, lock))
+        return await self._children_among(values, removed)
+
+    async def _children_among(self, values: list[bytes | None], removed: RemovedKeys) -> Rows:
         rows: Rows = []
         async for piece in in_turns(len(values)):
             stored = filter(None, values[piece.start : piece.stop])

@@ -12,7 +12,7 @@ Invariants:
 3. A parent in a reference table needs no lock, because the catalog lease keeps it until the commit (rule N9).
 4. Under snapshot isolation, a parent must also be in the snapshot, and must not have been removed since (rule I1).
 5. A child with a PERIOD has as parents all rows that agree with it in the other columns. The existence key is that of
-   those columns. The check then scans the parents' index entries with a shared lock.
+   those columns. The check then scans the parents' index entries, without a lock where rule K13 allows that.
 """
 
 from __future__ import annotations
@@ -240,19 +240,27 @@ def scalar_part_of(catalog: Catalog, reference: Reference) -> ScalarPart:
 
 
 async def uncovered_rows(
-    reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog, view: ReadView | None = None
+    reference: Reference,
+    rows: Rows,
+    x: ExecContext,
+    catalog: Catalog,
+    view: ReadView | None = None,
+    *,
+    locks_keys: bool = False,
 ) -> Rows:
     """Return the child rows of a temporal foreign key whose periods their parents do not cover (invariant 5).
 
-    The parents are locked, unless they are read through `view`.
+    The parents' existence is locked, unless they are read through `view`. `locks_keys` also locks their index entries
+    (invariant 2).
     """
     scalar = scalar_part_of(catalog, reference)
     rows_by_key: dict[bytes, Rows] = {}
     for key, row in zip(scalar.keys_of(rows), rows, strict=True):
         rows_by_key.setdefault(key, []).append(row)
     if view is None:
-        view = txn_of(x)
-        await view.get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
+        txn = txn_of(x)
+        await txn.get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
+        view = txn.unlocked_view(at_once=True) if txn.may_use_guards and not locks_keys else txn
     uncovered: Rows = []
     for key, children in rows_by_key.items():
         parent_row = reference.parent_row_for(children[0])
@@ -266,13 +274,19 @@ async def uncovered_rows(
 
 
 async def _check_periods(
-    reference: Reference, rows: Rows, x: ExecContext, catalog: Catalog, snapshot: TransactionSnapshot | None
+    reference: Reference,
+    rows: Rows,
+    x: ExecContext,
+    catalog: Catalog,
+    snapshot: TransactionSnapshot | None,
+    *,
+    locks_keys: bool,
 ) -> None:
     """Check the new child rows of a temporal foreign key, also against the transaction's snapshot if it has one."""
     view = None if snapshot is None else snapshot.view()
-    if uncovered := await uncovered_rows(reference, rows, x, catalog, view):
+    if uncovered := await uncovered_rows(reference, rows, x, catalog, view, locks_keys=locks_keys):
         raise reference.missing(uncovered[0], x.env)
-    if snapshot is not None and await uncovered_rows(reference, rows, x, catalog):
+    if snapshot is not None and await uncovered_rows(reference, rows, x, catalog, locks_keys=locks_keys):
         raise ConcurrentUpdateError
 
 
@@ -428,7 +442,9 @@ async def check_children(
         rows = reference.rows_to_check(old, new)
         if reference.desc.has_period:
             if rows:
-                await _check_periods(reference, rows, x, catalog or x.catalog, snapshot)
+                await _check_periods(
+                    reference, rows, x, catalog or x.catalog, snapshot, locks_keys=locks_keys
+                )
             children.append({})
             continue
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))

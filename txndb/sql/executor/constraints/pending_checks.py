@@ -13,6 +13,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, check_children, reference_of
+from txndb.sql.executor.constraints.guards import guard_of, lock_guards
 from txndb.sql.executor.constraints.referential_actions import action_of
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.deferred import PendingCheck
@@ -42,14 +43,14 @@ async def check_unique(codec: TableCodec, index: IndexCodec, rows: Rows, x: Exec
     if index.index.operators:
         await Exclusion(codec, index).check(rows, x)
         return
-    txn = txn_of(x)
+    if index.nulls_distinct:
+        rows = [row for row in rows if None not in [row[p] for p in index.columns]]
+    starts = index.unique_keys(rows)
+    view = await lock_guards(dict.fromkeys(starts, (guard_of(),)), x)
     async for piece in in_turns(len(rows)):
         for i in piece:
-            if index.nulls_distinct and None in [rows[i][p] for p in index.columns]:
-                continue
-            start = index.unique_key(rows[i])
             count = 0
-            async for batch in txn.scan(start, prefix_end(start), lock=Lock.SHARED, limit=2):
+            async for batch in view.scan(starts[i], prefix_end(starts[i]), lock=Lock.SHARED, limit=2):
                 count += len(batch)
             if count > 1:
                 raise unique_violation(codec, index.index, rows[i], x.env)

@@ -40,8 +40,10 @@ class ModifyTable:
         self.row_at_a_time = row_at_a_time
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
-        if self._is_insert or dml.is_merge or self.target.is_view:
+        if self._is_insert or self.target.is_view:
             self.input = builder.root(source)
+        elif dml.is_merge:
+            self.input = builder.root(source, dml.matched_keys)
         else:
             keys_of = self.target.codec.primary.unique_keys if dml.router is None else dml.router.primary_keys
             self.input = builder.root(source, keys_of)

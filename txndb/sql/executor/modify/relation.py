@@ -15,6 +15,7 @@ from txndb.sql.executor.context import Bindings, ExecContext
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
+from txndb.sql.executor.writes.absent_keys import KeysByRow, lock_absent_keys
 from txndb.sql.executor.writes.writer import (
     Constraints,
     RowWriter,
@@ -136,6 +137,10 @@ class ResultRelation:
             key for row in rows for _, key in conflict_keys(row, self.unique) if len(key) <= KEY_BYTES_MAX
         ]
 
+    def keys_by_row(self, rows: Rows) -> KeysByRow:
+        indexes = self.arbiters + self.non_arbiters
+        return [[key for _, key in conflict_keys(row, indexes) if len(key) <= KEY_BYTES_MAX] for row in rows]
+
     async def lock_new_keys(self, rows: Rows, x: ExecContext, conflict: OnConflict | None) -> None:
         """Lock in advance the unique keys that new rows will probably have.
 
@@ -160,8 +165,10 @@ class ResultRelation:
             for index, key in conflict_keys(row, indexes)
             if len(key) <= KEY_BYTES_MAX
         }
+        if conflict is not None and not conflict.updates and txn.no_wound:
+            return dict.fromkeys(keys) | await lock_absent_keys(txn, self.keys_by_row(rows))
         while True:
-            mark = txn.lock_mark() if conflict is not None and conflict.updates and txn.no_wound else None
+            mark = txn.lock_mark() if conflict is not None and txn.no_wound else None
             values = dict(zip(keys, await txn.get(list(keys), Lock.EXCLUSIVE), strict=True))
             if mark is None:
                 return values
@@ -175,16 +182,17 @@ class ResultRelation:
             await txn.downgrade_locks(mark)
             await txn.lock(row_keys)
 
-    async def find_conflict(self, row: Row, txn: Txn, conflict: OnConflict) -> Row | None:
+    async def find_conflict(self, row: Row, x: ExecContext, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
         locks that row, and gets `row` in its place."""
-        locked = await self._lock_unique_keys([row], self.arbiters, txn, conflict)
-        return await self._find_locked_conflict(row, txn, conflict, locked)
+        locked = await self._lock_unique_keys([row], self.arbiters, txn_of(x), conflict)
+        return await self._find_locked_conflict(row, x, conflict, locked)
 
     async def _find_locked_conflict(
-        self, row: Row, txn: Txn, conflict: OnConflict, locked: dict[bytes, bytes | None]
+        self, row: Row, x: ExecContext, conflict: OnConflict, locked: dict[bytes, bytes | None]
     ) -> Row | None:
         """Like `find_conflict`, after the row's keys were locked and read into `locked`."""
+        txn = txn_of(x)
         for index, key in conflict_keys(row, self.arbiters):
             value = _current_value(key, txn, locked)
             if value is None:
@@ -204,9 +212,7 @@ class ResultRelation:
                 await txn.snapshot.require_unchanged([row_key])
             return self.codec.decode(value)
         for exclusion in self._exclusions:
-            if await exclusion.refuses(row, txn):
-                if txn.snapshot is not None and not await exclusion.refuses(row, txn.snapshot.view()):
-                    raise ConcurrentUpdateError
+            if await exclusion.refuses(row, x):
                 return row  # Only DO NOTHING has such arbiters.
         return None
 
@@ -222,7 +228,7 @@ class ResultRelation:
         locked = await self._lock_unique_keys(rows, self.unique, txn, conflict)
         changes: list[tuple[Row | None, Row]] = []
         for row in rows:
-            existing = await self._find_locked_conflict(row, txn, conflict, locked)
+            existing = await self._find_locked_conflict(row, x, conflict, locked)
             if existing is None:
                 for index, key in conflict_keys(row, self.non_arbiters):
                     if _current_value(key, txn, locked) is not None:

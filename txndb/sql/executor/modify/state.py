@@ -177,7 +177,7 @@ class ModifyState:
         if new is None:
             return
         relation = state.relation
-        if conflict is None or (existing := await relation.find_conflict(new, txn_of(x), conflict)) is None:
+        if conflict is None or (existing := await relation.find_conflict(new, x, conflict)) is None:
             await state.insert(new, x)
             self._finish_row("INSERT", None, relation.to_root(new) + joined)
         elif conflict.assigned:

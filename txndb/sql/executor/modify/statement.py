@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Final
 
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.codegen import Codegen, Row, bounded_assign, bounded_project, row_condition
+from txndb.sql.executor.codegen import Codegen, Row, Rows, bounded_assign, bounded_project, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
@@ -89,6 +89,13 @@ class CompiledDml:
         self.returning = (
             None if plan.returning is None else bounded_project(Codegen(layout, params), plan.returning)
         )
+
+    def matched_keys(self, rows: Rows) -> list[bytes]:
+        """Return the primary keys of the target's rows in the input of MERGE. An unmatched source row has none."""
+        if self.router is not None:
+            return self.router.primary_keys([row for row in rows if row[self.width - 1] is not None])
+        primary = self.target.codec.primary
+        return primary.unique_keys([row for row in rows if row[primary.columns[0]] is not None])
 
     def locate(self, row: Row) -> tuple[ResultRelation, Row]:
         """Return the relation that a row of the input was read from, and the row as it is stored there."""

@@ -196,15 +196,21 @@ def order_key(value: str) -> tuple[Any, ...]:
 
 def key_form(value: str) -> bytes:
     """Return the form of a range in an index key: bytes that sort like `order_key`, with every number as a decimal."""
-    written = b""
-    for side in order_key(value):
-        written += encode_int(side[0])
-        if len(side) > 1:
-            bound = side[1]
-            written += (bound if type(bound) is KeyedBound else encode_decimal(Decimal(bound))) + encode_int(
-                side[2]
-            )
-    return written
+    return b"".join(map(_side_form, order_key(value)))
+
+
+def key_span(value: str) -> tuple[bytes, bytes]:
+    """Return a non-empty range as a half-open span of bytes. Two spans overlap exactly if their ranges do."""
+    lower, upper = map(_side_form, order_key(value))
+    return lower, upper
+
+
+def _side_form(side: tuple[Any, ...]) -> bytes:
+    if len(side) == 1:
+        return encode_int(side[0])
+    rank, bound, is_after = side
+    encoded = bound if type(bound) is KeyedBound else encode_decimal(Decimal(bound))
+    return encode_int(rank) + encoded + encode_int(is_after)
 
 
 # --- tests and combinations

@@ -7,7 +7,7 @@ A call that returns has seen one state of the batch, and only then do its writes
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn, Protocol
 
@@ -26,6 +26,7 @@ from txndb.sql.executor.by_key.access import (
     ValuesNeededError,
 )
 from txndb.sql.executor.codegen import Rows
+from txndb.sql.executor.writes.absent_keys import KeysByRow
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.running.keyed import without_pauses
 from txndb.sql.session.shared.shortcut_exits import exit_reason
@@ -226,6 +227,10 @@ class BatchedStatement:
         if unchecked:
             self._need(unchecked, Lock.KEY_SHARE)
         return values
+
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+        """Lock all keys, because the statement's transaction ends with it."""
+        return self._values(keys, Lock.EXCLUSIVE)
 
     def mark_locks(self) -> None:
         """Do nothing, because a batch never waits for a running transaction while it holds a lock (rule B3)."""

@@ -1,0 +1,246 @@
+"""The checks of constraints make a writer wait only for those with which it can conflict (rule K13)."""
+
+from itertools import permutations
+
+import pytest
+
+from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
+from tests.support.cluster.lease_world import dispose_worlds, leased
+from txndb.primitives.ids import make_timestamp
+from txndb.releases.versions import Since
+from txndb.sql.executor import exclusion
+
+LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+STAY = "CREATE TABLE stay (room int, days numrange, {})"
+PER_ROOM = STAY.format("EXCLUDE USING gist (room WITH =, days WITH &&)")
+TEMPORAL = STAY.format("PRIMARY KEY (room, days WITHOUT OVERLAPS)")
+BOOKINGS = {
+    "per room": [PER_ROOM],
+    "room last": [STAY.format("EXCLUDE USING gist (days WITH &&, room WITH =)")],
+    "no equality": [STAY.format("EXCLUDE USING gist (days WITH &&)")],
+    "temporal": [TEMPORAL],
+    "partitioned": [TEMPORAL + " PARTITION BY LIST (room)", "CREATE TABLE rest PARTITION OF stay DEFAULT"],
+    "colocated": [
+        "CREATE TABLESPACE rooms WITH (bucket_count = 4)",
+        STAY.format("id serial, PRIMARY KEY (room, id), EXCLUDE USING gist (room WITH =, days WITH &&)")
+        + " TABLESPACE rooms",
+    ],
+}
+PARENTS = ("CREATE TABLE p (a int, b int, PRIMARY KEY (a, b))", "INSERT INTO p VALUES (0, 1), (0, 2)")
+CHILD = "CREATE TABLE c (id int, a int, b int, v int, PRIMARY KEY ({}), FOREIGN KEY (a, b) REFERENCES p ON DELETE {})"
+CHILDREN = {
+    "no index": [CHILD.format("id", "CASCADE")],
+    "part of the primary key": [CHILD.format("a, id", "CASCADE")],
+    "part of an index": [CHILD.format("id", "SET NULL"), "CREATE INDEX ON c (a)"],
+}
+TWO_CHILDREN = "INSERT INTO c VALUES (1, 0, 1), (2, 0, 2)"
+TAGS = ("CREATE TABLE tag (id serial PRIMARY KEY, n int UNIQUE)", "INSERT INTO tag (n) VALUES (1)")
+
+
+@pytest.fixture(autouse=True)
+def _dispose():
+    yield
+    dispose_worlds()
+
+
+def world_with(*schema, **options):
+    world = leased(**options)
+    world.at(1, *schema, POSTGRES_18)
+    return world
+
+
+def begin(world, levels=(LEVELS[0], LEVELS[0])):
+    """Return one transaction on the leaseholder's node, and one on another."""
+    return [Client(world, node, f"BEGIN ISOLATION LEVEL {level}") for node, level in enumerate(levels, 1)]
+
+
+def book(days, room=1):
+    return f"INSERT INTO stay VALUES ({room}, '{days}')"
+
+
+def outcome_behind(one, other, sql, end="COMMIT"):
+    """Return the outcome of a statement that has to wait until the first transaction ends."""
+    assert other.send(sql) == WAITS
+    one.do(end)
+    return other.outcome()
+
+
+@pytest.mark.parametrize("schema", BOOKINGS)
+def test_bookings_wait_only_if_they_overlap(schema):
+    one, other = begin(world_with(*BOOKINGS[schema]))
+    one.do(book("[1,5)"))
+    other.do(book("[10,15)", 2), book("[5,9)"))
+    one.do(book("[15,20)", 2))
+    assert outcome_behind(one, other, book("(,1]")) == "23P01"
+
+
+@pytest.mark.parametrize("levels", [*permutations(LEVELS, 2), (LEVELS[2], LEVELS[2])], ids=" and ".join)
+def test_overlapping_booking_waits_at_every_level(levels):
+    one, other = begin(world_with(PER_ROOM), levels)
+    one.do(book("[1,5)"))
+    assert outcome_behind(one, other, book("[4,6)")) == "23P01"
+
+
+def test_bookings_queue_before_the_cluster_has_guards():
+    one, other = begin(world_with(PER_ROOM, binary_version=Since.GUARDS - 1))
+    one.do(book("[1,5)"))
+    assert outcome_behind(one, other, book("[7,9)")) == OK
+    other.do("COMMIT")
+
+
+@pytest.mark.parametrize("older_call", [0, 1])
+def test_guard_conflicts_with_the_check_of_an_older_release(monkeypatch, older_call):
+    async def no_guards(_groups, x):
+        return x.txn
+
+    calls = [exclusion.lock_guards]
+    calls.insert(older_call, no_guards)
+    one, other = begin(world_with(PER_ROOM))
+    monkeypatch.setattr(exclusion, "lock_guards", lambda *arguments: calls.pop(0)(*arguments))
+    one.do(book("[1,5)"))
+    assert outcome_behind(one, other, book("[4,6)")) == "23P01"
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("INSERT INTO stay SELECT 1, numrange(g, g + 1) FROM generate_series(1, 70) g", book("[70,71)")),
+        (book(f"[1.{'1' * 300}1,1.{'1' * 300}3)"), book(f"[1.{'1' * 300}2,2)")),
+    ],
+    ids=["many rows", "long bounds"],
+)
+def test_widened_guard_covers_its_rows(first, second):
+    one, other = begin(world_with(PER_ROOM))
+    one.do(first)
+    assert outcome_behind(one, other, second) == "23P01"
+
+
+@pytest.mark.parametrize(
+    ("schema", "first", "second", "code"),
+    [
+        ([PER_ROOM], book("[1,5)"), book("[4,6)"), "23P01"),
+        ([*PARENTS, CHILD.format("id", "NO ACTION")], TWO_CHILDREN, "DELETE FROM p", "23503"),
+    ],
+    ids=["booking", "child"],
+)
+def test_check_sees_the_former_holder_although_its_clock_is_behind(monkeypatch, schema, first, second, code):
+    world = world_with(*schema)
+    one, other = begin(world)
+    clock = world.node(2).clock
+    stale_ts = clock.snapshot_ts() + make_timestamp(1000)
+    monkeypatch.setattr(type(clock), "snapshot_ts", lambda _: stale_ts)
+    one.do(first)
+    assert outcome_behind(one, other, second) == code
+
+
+@pytest.mark.parametrize(("end", "outcome"), [("COMMIT", "23505"), ("ROLLBACK", OK)])
+def test_duplicate_under_a_deferrable_constraint_waits(end, outcome):
+    one, other = begin(world_with(STAY.format("UNIQUE (room) DEFERRABLE")))
+    one.do(book("empty"))
+    other.do(book("empty", 2))
+    assert outcome_behind(one, other, book("empty"), end) == outcome
+
+
+def test_skipped_booking_keeps_no_guard():
+    world = world_with(PER_ROOM)
+    one, other = begin(world)
+    one.do(book("[1,5)"))
+    assert outcome_behind(one, other, book("[4,9)") + " ON CONFLICT DO NOTHING") == OK
+    one.do(book("[6,7)"))
+    assert other.do("COMMIT", "SELECT count(*) FROM stay") == [(2,)]
+
+
+VISIT = "CREATE TABLE visit (room int, days numrange, FOREIGN KEY (room, PERIOD days) REFERENCES stay)"
+
+
+def test_child_with_a_period_does_not_block_new_parents():
+    clients = begin(world_with(TEMPORAL, VISIT, book("[1,5)")))
+    for client in clients:
+        client.do("INSERT INTO visit VALUES (1, '[2,3)')")
+    for client, days in zip(clients, ("[5,6)", "[6,7)"), strict=True):
+        client.do(book(days), "COMMIT")
+
+
+def test_uncommitted_foreign_key_with_a_period_keeps_its_parents():
+    world = world_with(TEMPORAL, book("[1,5)"))
+    one = Client(world, 1, "BEGIN", VISIT, "INSERT INTO visit VALUES (1, '[2,3)')")
+    assert outcome_behind(one, Client(world, 2), "DELETE FROM stay", "ROLLBACK") == OK
+
+
+def test_pipeline_of_do_nothing_keeps_only_the_locks_of_its_new_rows():
+    world = world_with(*TAGS)
+    one, other = begin(world)
+    ensure = "INSERT INTO tag (n) VALUES ($1) ON CONFLICT DO NOTHING"
+    world.run(other.connection.pipeline(ensure, [(n % 5,) for n in range(2, 22)]))
+    assert other.do("SELECT n FROM tag ORDER BY id") == [(1,), (2,), (3,), (4,), (0,)]
+    one.do("DELETE FROM tag")
+    assert outcome_behind(other, one, "INSERT INTO tag (n) VALUES (3)") == "23505"
+
+
+@pytest.mark.parametrize("level", LEVELS[:2])
+@pytest.mark.parametrize("rows", ["VALUES (1)", "VALUES (1), ({})", "SELECT unnest(ARRAY[{}, 1, 1])"])
+def test_do_nothing_keeps_no_lock_on_an_existing_key(rows, level):
+    world = world_with(*TAGS)
+    for new, client in enumerate(begin(world, (level, level)), 2):
+        client.do(f"INSERT INTO tag (n) {rows.format(new)} ON CONFLICT DO NOTHING")
+    Client(world, 3, "DELETE FROM tag")
+
+
+@pytest.mark.parametrize(
+    ("first", "inserted"),
+    [("INSERT INTO tag (n) VALUES (1), (2) ON CONFLICT DO NOTHING", [3]), ("DELETE FROM tag", [1, 2, 3])],
+)
+def test_do_nothing_waits_for_a_key_that_is_being_taken_or_freed(first, inserted):
+    one, other = begin(world_with(*TAGS))
+    one.do(first)
+    ensure = "INSERT INTO tag (n) VALUES (1), (2), (3) ON CONFLICT (n) DO NOTHING RETURNING n"
+    assert outcome_behind(one, other, ensure) == OK
+    assert [n for (n,) in other.rows] == inserted
+    assert outcome_behind(other, one, "INSERT INTO tag (n) VALUES (3)") == "23505"
+
+
+@pytest.mark.parametrize("schema", CHILDREN)
+def test_deleting_a_parent_locks_only_its_own_children(schema):
+    one, other = begin(world_with(*PARENTS, *CHILDREN[schema], TWO_CHILDREN))
+    other.do("UPDATE c SET v = 1 WHERE id = 2")
+    one.do("DELETE FROM p WHERE b = 1")
+    other.do("DELETE FROM p WHERE b = 2")
+    assert outcome_behind(one, other, "INSERT INTO c VALUES (3, 0, 1)") == "23503"
+
+
+@pytest.mark.parametrize("schema", CHILDREN)
+@pytest.mark.parametrize(("change", "left"), [("id = 0", [2]), ("b = 2", [2, 2])])
+def test_action_follows_a_child_that_changes_while_it_waits(schema, change, left):
+    one, other = begin(world_with(*PARENTS, *CHILDREN[schema], TWO_CHILDREN))
+    one.do(f"UPDATE c SET {change} WHERE id = 1")
+    assert outcome_behind(one, other, "DELETE FROM p WHERE b = 1") == OK
+    assert [b for (b,) in other.do("COMMIT", "SELECT b FROM c WHERE b > 0")] == left
+
+
+def test_action_follows_a_child_into_another_partition():
+    world = world_with(
+        *PARENTS,
+        CHILD.format("id", "CASCADE") + " PARTITION BY LIST (id)",
+        "CREATE TABLE c0 PARTITION OF c FOR VALUES IN (0)",
+        "CREATE TABLE c1 PARTITION OF c DEFAULT",
+        TWO_CHILDREN,
+    )
+    one, other = begin(world)
+    one.do("UPDATE c SET id = 0 WHERE id = 1")
+    assert outcome_behind(one, other, "DELETE FROM p WHERE b = 1") == OK
+    assert other.do("COMMIT", "SELECT b FROM c") == [(2,)]
+
+
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_merge_locks_only_the_rows_that_it_matches(is_partitioned):
+    table = "CREATE TABLE m (k int, v int)"
+    schema = [table + " PARTITION BY LIST (k)", "CREATE TABLE rest PARTITION OF m DEFAULT"]
+    one, other = begin(
+        world_with(*(schema if is_partitioned else [table]), "INSERT INTO m VALUES (1, 0), (2, 0)")
+    )
+    merge = """MERGE INTO m USING unnest(ARRAY[{}]) s ON k = s
+        WHEN MATCHED THEN UPDATE SET v = v + 1 WHEN NOT MATCHED THEN INSERT VALUES (s, 0)"""
+    one.do(merge.format("1, 3"))
+    other.do(merge.format("2"))
+    assert outcome_behind(one, other, merge.format("1")) == OK
+    assert other.do("SELECT v FROM m ORDER BY k") == [(2,), (1,), (0,)]
