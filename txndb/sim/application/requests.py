@@ -10,7 +10,7 @@ from txndb.sim.application.schema import LASTING_POSTS, LASTING_TAGS, ROWS
 from txndb.sim.application.transaction import Transaction
 
 _INCREMENT: Final = "UPDATE counters SET n = n + 1 WHERE id = $1"
-_BOOK: Final = "INSERT INTO bookings VALUES ($1, int8range($2, $2 + 2))"
+_BOOK: Final = "INSERT INTO bookings VALUES ($1, int8range($2, $2::bigint + 2))"
 
 
 async def transfer(txn: Transaction) -> None:
