@@ -50,6 +50,7 @@ def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) 
     with pytest.raises(RetryError) as caught:
         world.execute(connection, "COMMIT")
     assert caught.value.detail == "Reason: it lasted longer than outcomes are kept."
+    assert caught.value.cause == "too_old"
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(0,)]
 
 

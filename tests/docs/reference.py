@@ -314,6 +314,7 @@ def metrics():
             for subject, descriptions in BY_SUBJECT.items()
         ),
         "## Causes of aborts\n\n" + table(("`cause`", "SQLSTATE or its class"), abort_causes()),
+        "[Error codes](errors.md#causes-of-40001) lists the causes of `txndb_serialization_failures_total`.",
     )
 
 

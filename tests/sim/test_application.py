@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from txndb.checkers.history import History
+from txndb.errors import reasons
 from txndb.sim.application.checker import check
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.application.requests import REQUESTS
@@ -13,8 +14,10 @@ from txndb.sim.application.transaction import Record, Step
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 
-LOCKS_LOST = "40001: could not serialize access Reason: its locks were lost."
-SCHEMA_CHANGED = "40001: a schema change affected an object that the transaction uses"
+LOCKS_LOST, DROPPED, SCHEMA_CHANGED, STOPPING = (
+    f"40001: {reasons.retry_error(reason)}"
+    for reason in (reasons.NEW_LEADER, reasons.DROPPED, reasons.SCHEMA_CHANGED, reasons.LEASE_GIVEN_UP)
+)
 FAULT = (Condition.FAULT, 0)
 FAILOVER = (Condition.FAILOVER, 0)
 
@@ -40,8 +43,11 @@ def conditions_at(at_s: float, *seen: tuple[Condition, int]) -> Conditions:
         (LOCKS_LOST, [FAULT, FAILOVER], True),
         (LOCKS_LOST, [FAULT], False),
         (LOCKS_LOST, [FAILOVER], False),
-        (LOCKS_LOST, [FAULT, (Condition.SILENT, 1)], True),
-        (LOCKS_LOST, [FAULT, (Condition.SILENT, 2)], False),
+        (DROPPED, [FAULT, (Condition.SILENT, 1)], True),
+        (DROPPED, [FAULT, (Condition.SILENT, 2)], False),
+        (DROPPED, [FAULT, FAILOVER], False),
+        (STOPPING, [FAULT, (Condition.ENDED, 1)], True),
+        (SCHEMA_CHANGED, [FAULT, (Condition.ENDED, 1)], False),
         (SCHEMA_CHANGED, [FAULT, FAILOVER], False),
         (SCHEMA_CHANGED, [(Condition.OLD_VERSION, 0)], True),
         ("40P01: deadlock detected", [FAULT, FAILOVER, (Condition.SILENT, 1)], False),

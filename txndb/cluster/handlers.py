@@ -46,6 +46,7 @@ from txndb.cluster.wire.messages import (
 )
 from txndb.errors import (
     ProtocolError,
+    reasons,
 )
 from txndb.primitives.ids import NodeId
 from txndb.ranges import api
@@ -125,7 +126,7 @@ def _on_call_status(node: ReceivingNode, sender: NodeId, item: CallStatus) -> No
 def _on_wound(node: ReceivingNode, sender: NodeId, item: WoundNotice) -> None:
     txn = node.transactions.get(item.attempt)
     if txn is not None:
-        txn.on_wound("an older transaction needed its locks", item.key, item.winner)
+        txn.on_wound(reasons.OLDER_TRANSACTION, item.key, item.winner)
 
 
 def _on_alive_query(node: ReceivingNode, sender: NodeId, item: AliveQuery) -> None:

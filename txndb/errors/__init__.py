@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Self
 
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 
 PLAN_CHANGED = "cached plan must not change result type"
@@ -120,10 +121,17 @@ class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=
     """
 
     key: bytes = b""
+    cause = RetryCause.OTHER
+
+    def with_cause(self, cause: RetryCause) -> Self:
+        self.cause = cause
+        return self
 
 
 class TransactionTooLongError(RetryError):
     """The transaction ran for longer than one that writes may. The server does not repeat it."""
+
+    cause = RetryCause.TOO_OLD
 
 
 class KeyExistsError(RetryError):
@@ -133,6 +141,8 @@ class KeyExistsError(RetryError):
     Either the key exists, or it could not be checked without waiting. The transaction had no effect, and its retry has
     to read the key.
     """
+
+    cause = RetryCause.CONCURRENT_UPDATE
 
 
 class InFailedTransactionError(TxndbError, sqlstate=SqlState.IN_FAILED_SQL_TRANSACTION):
@@ -197,6 +207,8 @@ class ConcurrentUpdateError(RetryError):
 
     The transaction has lost no lock, so a rollback to a savepoint can rescue it.
     """
+
+    cause = RetryCause.CONCURRENT_UPDATE
 
     def __init__(self, detail: str = "") -> None:
         super().__init__(

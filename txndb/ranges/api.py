@@ -37,8 +37,6 @@ Write = tuple[bytes, bytes | None]
 key_of: Final = itemgetter(0)
 """Returns the key of a `Write`, or the first key of a `Span`."""
 
-OUTLIVED_RETENTION: Final = "it lasted longer than outcomes are kept"
-
 
 class OutcomeStatus(IntEnum):
     """Whether an attempt (one try of a transaction) committed or aborted."""

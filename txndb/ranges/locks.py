@@ -41,9 +41,9 @@ from operator import attrgetter
 from typing import Final
 
 from txndb.encoding.keys import decode_table_prefix
-from txndb.errors import InternalError, LimitError
+from txndb.errors import InternalError, LimitError, reasons
 from txndb.primitives.ids import RangeId, Timestamp, Token
-from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, YieldPolicy
+from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, Wounded, YieldPolicy
 from txndb.ranges.contention import Conflict, LockOrigins
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
@@ -294,8 +294,8 @@ class LockTable:
         """The entries wounded since the list was last drained, each with the requests it had waiting."""
         self.spared: dict[LockEntry, tuple[Waiter, bytes]] = {}
         """The readers that would have been wounded, each with the request that it blocks and the contended key."""
-        self.causes: dict[bytes, tuple[bytes, bytes]] = {}
-        """For recently wounded attempts: the contended key and the winner. This is only used in error messages."""
+        self.causes: dict[bytes, Wounded] = {}
+        """Why entries were recently removed, by their tokens. This is only used in error messages."""
         self.granted: list[Waiter] = []
         """The waiting requests that were granted their locks, and that the leaseholder has not resumed yet."""
         self._points: PointLocks[LockEntry] = PointLocks()
@@ -311,6 +311,10 @@ class LockTable:
     def _new_token(self) -> Token:
         self._counter += 1
         return Token(_pack_token(self.range_id, self.term, self._counter))
+
+    def is_of_former_leader(self, token: bytes) -> bool:
+        """Whether a token was issued in another term, or by a range that has since been split or merged."""
+        return bool(token) and token[:-8] != _pack_token(self.range_id, self.term, 0)[:-8]
 
     def open(self, txn: TxnMeta, token: bytes) -> LockEntry | None:
         """Return a transaction's lock entry, creating it if this is its first request (`token` is empty).
@@ -614,10 +618,13 @@ class LockTable:
             )
         waiters = self.waiters_of(entry)
         self._remove(entry)
-        self.causes[entry.attempt] = (key, winner.attempt)
+        self.note_loss(entry, Wounded(reasons.OLDER_TRANSACTION, key, winner.attempt))
+        self.wounded.append((entry, waiters))
+
+    def note_loss(self, entry: LockEntry, why: Wounded) -> None:
+        self.causes[entry.token] = why
         if len(self.causes) > WOUND_CAUSES_MAX:
             del self.causes[next(iter(self.causes))]
-        self.wounded.append((entry, waiters))
 
     def _remove(self, entry: LockEntry) -> None:
         del self.entries[entry.attempt]

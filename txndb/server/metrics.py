@@ -39,6 +39,7 @@ BY_SUBJECT: Final = {
         "txndb_transactions_open": "Open transactions of which this node is the gateway.",
         "txndb_transaction_commits_total": "Transactions that committed, including those that only read.",
         "txndb_transaction_aborts_total": "Transactions that did not commit, by cause. Each attempt counts.",
+        "txndb_serialization_failures_total": "The aborts with SQLSTATE 40001, by their finer cause.",
         "txndb_transaction_retries_total": "Serialization failures that the node hid by running a statement again.",
         "txndb_commit_duration_seconds": "The latency of commits that wrote, with replication and commit wait.",
         "txndb_lock_waiters": "Requests that are waiting for row locks at this node's leaseholders.",

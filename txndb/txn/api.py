@@ -250,6 +250,9 @@ class Validity(Protocol):
     def not_after(self) -> Timestamp:
         """The highest permitted commit timestamp."""
 
+    def end_reason(self) -> str:
+        """Return why a later commit is not permitted, as one of `txndb.errors.reasons`."""
+
 
 class ReaderLease(Validity, Protocol):
     """The catalog lease of a transaction that may yield (rule K10)."""

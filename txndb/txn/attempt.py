@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TypeVar
 
-from txndb.errors import InternalError, RetryError
+from txndb.errors import InternalError, RetryError, reasons
 from txndb.memory.budget import MemoryBudget, Reservation
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
@@ -101,22 +101,20 @@ class Attempt:
     def fail(self, reason: str, key: bytes = b"", winner: bytes = b"") -> RetryError:
         """Mark the attempt as wounded, and return the error to raise."""
         if self.wound is None:
+            if reason == reasons.PAST_VALIDITY and self.bounds.validity is not None:
+                reason = self.bounds.validity.end_reason()
+                key = b""
             self.wound = api.Wounded(reason, key, winner)
         self.upgrades.note_abort()
-        detail = f"Reason: {self.wound.reason}."
+        error = reasons.retry_error(self.wound.reason)
         if self.wound.winner:
-            detail += f" The other transaction: {self.wound.winner.hex()}."
-        error = RetryError(
-            "could not serialize access: the transaction lost its locks",
-            detail=detail,
-            hint="Retry the transaction.",
-        )
+            error.detail += f" The other transaction: {self.wound.winner.hex()}."
         error.key = self.wound.key
         return error
 
     def fail_after_yield(self) -> RetryError:
         """Fail an attempt that wants to write or to lock after it has yielded, and return the error to raise."""
-        error = self.fail("it had only read, and yielded its locks to another transaction", self.yielding.key)
+        error = self.fail(reasons.WRITE_AFTER_YIELD, self.yielding.key)
         error.hint = "Retry the transaction. To keep the locks, read with FOR UPDATE or FOR SHARE."
         return error
 
@@ -131,7 +129,7 @@ class Attempt:
     def check_catalog_lease(self, commit_ts: Timestamp) -> None:
         """Fail the attempt if the schema that it used may have changed by `commit_ts` (rule D1)."""
         if commit_ts > self.bounds.not_after:
-            raise self.fail("its catalog lease ended before its commit timestamp")
+            raise self.fail(reasons.PAST_VALIDITY)
 
     def free_memory(self) -> None:
         """Give the attempt's memory and scratch files back to the node, after it has ended."""

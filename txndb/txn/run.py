@@ -37,11 +37,11 @@ async def run(
         txn.waits.grace_us = 0
         try:
             return await work(txn)
-        except RetryError:
+        except RetryError as error:
             attempts += 1
             if attempts == attempts_max:
                 if exhausted_message:
-                    raise RetryError(exhausted_message) from None
+                    raise RetryError(exhausted_message).with_cause(error.cause) from None
                 raise
         finally:
             await txn.rollback()  # otherwise it would hold its locks forever

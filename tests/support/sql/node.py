@@ -8,6 +8,7 @@ from random import Random
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions, RaftOptions
 from txndb.encoding.keys import KEY_MAX, TABLES
+from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment, exception_handler
@@ -91,5 +92,5 @@ class _WoundableTransaction(Transaction):
     async def commit(self) -> Timestamp:
         if self._memory_node.commits_to_fail and self.attempt.buffer.first_key(TABLES, KEY_MAX):
             self._memory_node.commits_to_fail -= 1
-            self.attempt.on_wound("the test wounded it")
+            self.attempt.on_wound(reasons.OLDER_TRANSACTION)
         return await super().commit()

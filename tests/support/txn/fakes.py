@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from txndb.clock import Clock, TimeSource
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import TxndbError, UnavailableError, reasons
 from txndb.memory.budget import MemoryBudget
 from txndb.primitives.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.ranges import api
@@ -71,6 +71,9 @@ class Lease:
 
     not_before: Timestamp
     not_after: Timestamp
+
+    def end_reason(self) -> str:
+        return reasons.CATALOG_LEASE_EXPIRED
 
 
 class Leaseholders:

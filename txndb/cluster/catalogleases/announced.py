@@ -19,10 +19,10 @@ from txndb.cluster.catalogleases.shares import UserLease
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import wait_briefly
 from txndb.cluster.role import NodeRole
-from txndb.errors import LockTimeoutError
+from txndb.errors import LockTimeoutError, reasons
 from txndb.ranges.api import WaitPolicy
 from txndb.sql.catalog.activity import MetadataWait
-from txndb.sql.catalog.leases import CHANGED, Age
+from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import is_writers_key
 from txndb.sql.catalog.uses import NO_KEYS, Keys, locked_relations
 from txndb.txn.attempt import Attempt
@@ -136,7 +136,7 @@ class AnnouncedLocks:
             waiter = self.waiters.get(user)
             is_repeated = attempt.waits.is_repeated and user.attempt in lock.announcement.deadlocked
             if is_repeated or (user.lookups is None and waiter and self._waits_for_grant(waiter, lock)):
-                attempt.on_wound(CHANGED)
+                attempt.on_wound(reasons.SCHEMA_CHANGED)
 
     def on_time(self) -> None:
         """Forget the locks of silent owners."""

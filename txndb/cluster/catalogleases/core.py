@@ -31,11 +31,11 @@ from txndb.cluster.catalogleases.shares import LatestUse, UserLease
 from txndb.cluster.catalogleases.table import NUMBER_MAX, LeaseTable
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.role import NodeRole
-from txndb.errors import InternalError, RetryError
+from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import NodeId, Timestamp, physical_us
 from txndb.releases.versions import Since
 from txndb.resources.limits import CATALOG_LEASE_GIVE_UP_S
-from txndb.sql.catalog.leases import CHANGED, Age, CatalogLease, CatalogLoader, DirectLeases, Wait
+from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases, Wait
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.catalog.uses import Keys
@@ -117,12 +117,12 @@ class NodeLeases:
             renewed = await self.acquire(None, self._node.snapshot())
             assert isinstance(renewed, UserLease)
             if renewed.catalog is not lease.catalog and lease.uses(write_set(lease.catalog, renewed.catalog)):
-                raise RetryError(CHANGED)
+                raise reasons.retry_error(reasons.SCHEMA_CHANGED)
             renewed.noted = lease.noted
             renewed.planned = lease.planned
             return renewed
         if lease.held is before and before.number == number:
-            raise RetryError(CHANGED)
+            raise reasons.retry_error(reasons.SCHEMA_CHANGED)
         return lease
 
     async def catch_up(self, age: Age | None) -> None:
@@ -264,7 +264,7 @@ class NodeLeases:
 
     async def _give_up(self) -> None:
         await self._acquirer.cancel()  # an acquisition would renew the lease for a full period
-        used_ts = await self._users.drain_leases(NUMBER_MAX, OLDEST_AGE)
+        used_ts = await self._users.drain_leases(NUMBER_MAX, OLDEST_AGE, reason=reasons.LEASE_GIVEN_UP)
         await self._acquirer.shorten_lease(used_ts)
 
     def validate(self) -> None:

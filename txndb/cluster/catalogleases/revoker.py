@@ -21,6 +21,7 @@ from txndb.cluster.catalogleases.rows import (
 from txndb.cluster.catalogleases.users import Users
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
+from txndb.errors import reasons
 from txndb.primitives.ids import NodeId, Timestamp, make_timestamp
 from txndb.releases.versions import Since
 from txndb.resources.limits import DEADLOCK_TIMEOUT_US
@@ -130,16 +131,12 @@ class Revoker:
         `version` is the latest committed catalog version, which the DDL is about to replace.
         """
         if not lease.read_set_is_current():
-            raise ddl.attempt.fail(
-                "a concurrent schema change affected an object while this transaction read it"
-            )
+            raise ddl.attempt.fail(reasons.CHANGED_DURING_READ)
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
         if lease.uses(changed_keys(lease.catalog, newest)):
-            raise ddl.attempt.fail(
-                "a concurrent schema change affected an object that this transaction had read"
-            )
+            raise ddl.attempt.fail(reasons.CHANGED_AFTER_READ)
 
     async def _end_lease(self, revocation: Revocation, holder: NodeId, row: LeaseRow) -> Timestamp:
         """End one node's lease, and return the timestamp that the DDL must commit above: its last use or its expiry

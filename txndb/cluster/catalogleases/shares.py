@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.errors import InternalError
+from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp, make_timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease
 from txndb.sql.catalog.readset import LookupKey
@@ -50,6 +50,7 @@ class HeldLease:
         "__weakref__",
         "catalog",
         "confirmed_ts",
+        "end_reason",
         "ended",
         "not_after",
         "not_before",
@@ -63,6 +64,7 @@ class HeldLease:
         self.number = number
         self.not_before = not_before
         self.not_after = not_after
+        self.end_reason = reasons.CATALOG_LEASE_EXPIRED
         self.confirmed_ts = not_before
         """The commit timestamp of the last acquisition or renewal that found this catalog version (N9)."""
         self.used_us = 0
@@ -148,6 +150,11 @@ class UserLease(CatalogLease):
     def is_outdated(self) -> bool:
         ended = self.held.ended
         return bool(ended) and self._latest_use.clock.latest() > self._used_until(self.held)
+
+    def end_reason(self) -> str:
+        if self.not_after < self.held.not_after or not self.read_set_is_current():
+            return reasons.SCHEMA_CHANGED
+        return self.held.end_reason
 
     def is_usable(self, newest_read_ts: int = 0) -> bool:
         if self.earlier and not self.read_set_is_current():

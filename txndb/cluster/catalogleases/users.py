@@ -16,10 +16,10 @@ from txndb.cluster.catalogleases.table import LeaseTable
 from txndb.cluster.catalogleases.waits import check_ddl_may_wait
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import KEY_MAX, TABLES, decode_table_prefix, prefix_end
-from txndb.errors import InternalError
+from txndb.errors import InternalError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.leases import CHANGED, Age
+from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import LookupKey, is_list, lookup_keys, writers_of
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
@@ -126,7 +126,14 @@ class Users:
         self._table.end_objects(number, objects, used_ts)
         return used_ts
 
-    async def drain_leases(self, number: int, age: Age, *, local_ddl: Transaction | None = None) -> Timestamp:
+    async def drain_leases(
+        self,
+        number: int,
+        age: Age,
+        *,
+        local_ddl: Transaction | None = None,
+        reason: str = reasons.SCHEMA_CHANGED,
+    ) -> Timestamp:
         """End the leases up to `number` entirely, as a stopping node does. Return a bound on their last use (D4)."""
 
         def find_conflicts() -> dict[Age, Conflict]:
@@ -137,26 +144,36 @@ class Users:
                 if user.age is not None
             }
 
+        for lease in self._table.leases(number):
+            lease.end_reason = reason
         self._table.revoke(number)
-        await self._resolve_conflicts(find_conflicts, age, local_ddl)
+        await self._resolve_conflicts(find_conflicts, age, local_ddl, reason)
         used_ts = self._latest_use.upper_bound()
         self._table.end_revoked(number, used_ts)
         return used_ts
 
     async def _resolve_conflicts(
-        self, find_conflicts: Callable[[], Mapping[Age, Conflict]], age: Age, local_ddl: Transaction | None
+        self,
+        find_conflicts: Callable[[], Mapping[Age, Conflict]],
+        age: Age,
+        local_ddl: Transaction | None,
+        reason: str = reasons.SCHEMA_CHANGED,
     ) -> None:
         """Wound or wait for the transactions that `find_conflicts` reports, until none of them can still commit."""
         polls = 0
         since_us = self._node.env.time.monotonic_us()
-        while self._wound_users(find_conflicts(), age, local_ddl):
+        while self._wound_users(find_conflicts(), age, local_ddl, reason):
             await asyncio.sleep(USERS_POLL_S)
             polls += 1
             if local_ddl is not None and polls % CHECK_TURNS == 0:
                 await check_ddl_may_wait(self._node, local_ddl, since_us)
 
     def _wound_users(
-        self, conflicts: Mapping[Age, Conflict], age: Age, local_ddl: Transaction | None
+        self,
+        conflicts: Mapping[Age, Conflict],
+        age: Age,
+        local_ddl: Transaction | None,
+        reason: str = reasons.SCHEMA_CHANGED,
     ) -> list[Attempt]:
         """Wound the users that lose to the DDL, and return those that it must wait for."""
         if not conflicts:
@@ -166,7 +183,7 @@ class Users:
             conflict = conflicts.get(attempt.age)
             if conflict is Conflict.WOUND and not attempt.state.is_sealed:
                 if not yielding.try_yield(self._node, attempt):
-                    attempt.on_wound(CHANGED)
+                    attempt.on_wound(reason)
             elif conflict is not None:
                 yielding.on_obstruction(self._node, attempt)
                 blockers.append(attempt)

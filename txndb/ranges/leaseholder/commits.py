@@ -10,10 +10,10 @@ The bound is chosen, proposed and recorded in the lock entry in one step, so no 
 from __future__ import annotations
 
 from itertools import filterfalse
-from typing import Final
 
 import msgspec
 
+from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import Command, FixBoundCommand, OnePhaseCommand, PrepareCommand
@@ -24,8 +24,6 @@ from txndb.ranges.leaseholder.replies import DEFERRED, Reply
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.ranges.outputs import Handle
 from txndb.ranges.state import UNBOUNDED, Effect, Verdict
-
-_CATALOG_LEASE_ENDED: Final = "its catalog lease ended before its commit timestamp"
 
 
 class _Admitted(msgspec.Struct):
@@ -53,7 +51,7 @@ def on_one_phase(parts: Parts, request: api.OnePhase, handle: Handle) -> Reply:
     commit_ts = admitted.bound
     if commit_ts > request.not_after:
         parts.locking.end(entry)
-        return api.Wounded(_CATALOG_LEASE_ENDED, request.anchor)
+        return api.Wounded(reasons.PAST_VALIDITY, request.anchor)
     command = OnePhaseCommand(
         term=parts.proposals.term,
         generation=parts.state.descriptor.generation,
@@ -82,7 +80,7 @@ def on_prepare(parts: Parts, request: api.Prepare, handle: Handle) -> Reply:
     entry = admitted.entry
     if request.parallel and admitted.bound > request.not_after:
         # The bound may become the commit timestamp, which a parallel commit does not check again (M8, D1).
-        return api.Wounded(_CATALOG_LEASE_ENDED, request.anchor)
+        return api.Wounded(reasons.PAST_VALIDITY, request.anchor)
     command = PrepareCommand(
         term=parts.proposals.term,
         generation=parts.state.descriptor.generation,
@@ -154,7 +152,7 @@ def _admit(
     if request.unlocked:
         written = list(filterfalse(set(request.unlocked).__contains__, written))
     if (written or request.locks) and not entry.protects(request.locks, written):
-        return api.Wounded("its locks do not cover what it commits", request.anchor)
+        return api.Wounded(reasons.LOCKS_INCOMPLETE, request.anchor)
 
     if boundaries.pending_split is not None and boundaries.split_key() is not None:
         return parts.waits.for_descriptor(handle, request)
@@ -189,14 +187,14 @@ def _find_entry(parts: Parts, request: api.CommitRequest, handle: Handle) -> Loc
     else:
         entry = parts.locks.find(attempt, request.token)
     if entry is None:
-        return parts.locking.explain_loss(attempt, request.anchor)
+        return parts.locking.explain_loss(request.txn.attempt, request.token, request.anchor)
     if entry.resolved_until:
         # This is a late duplicate. A split would overlook its writes among the keys that are resolved (R4).
-        return api.Wounded("its outcome is being resolved")
+        return api.Wounded(reasons.BEING_RESOLVED)
     if entry.state is EntryState.ACTIVE:
         if parts.state.too_old(attempt):  # The command would be rejected when it applies (M6).
             parts.locking.end(entry)
-            return api.Wounded(api.OUTLIVED_RETENTION)
+            return api.Wounded(reasons.OUTLIVED_RETENTION)
         return entry
     if isinstance(request, api.Prepare) and _accepts_another_part(parts, entry):
         if request.parallel or request.unlocked:
@@ -233,7 +231,7 @@ def complete_prepare(parts: Parts, proposal: Proposal, effect: Effect) -> None:
         entry.state = EntryState.PREPARED  # Its earlier parts stay prepared until recovery ends them (M7).
     else:
         parts.locking.end(entry)
-    reason = api.OUTLIVED_RETENTION if effect.outcome is None else "it was aborted by recovery"
+    reason = reasons.OUTLIVED_RETENTION if effect.outcome is None else reasons.RECOVERED
     parts.proposals.respond(proposal, api.Wounded(reason))
 
 
@@ -241,7 +239,7 @@ def complete_fix_bound(parts: Parts, proposal: Proposal, effect: Effect) -> None
     (attempt,) = proposal.attempts
     prepared = parts.state.prepares.get(attempt)
     if prepared is None:  # Recovery has aborted the attempt.
-        parts.proposals.respond(proposal, api.Wounded("its prepare record is gone"))
+        parts.proposals.respond(proposal, api.Wounded(reasons.PREPARE_GONE))
         return
     descriptor = parts.state.descriptor
     parts.proposals.respond(proposal, api.BoundFixed(prepared.bound, descriptor.start, descriptor.end))

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.errors import InternalError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
@@ -404,6 +404,7 @@ class Leaseholder:
         """
         entry = self.locks.entries.get(attempt)
         if entry is not None and entry.state is EntryState.ACTIVE:
+            self.locks.note_loss(entry, api.Wounded(reasons.DROPPED))
             self._locking.end(entry)
             return None
         if attempt in self._proposals.by_attempt:

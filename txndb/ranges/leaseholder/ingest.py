@@ -5,6 +5,7 @@ A request carries its own timestamp, so a late duplicate writes the same version
 
 from __future__ import annotations
 
+from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api, compat
 from txndb.ranges.command import IngestCommand
@@ -23,7 +24,7 @@ def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
     if (moved := parts.boundaries.check_keys([lowest, highest])) is not None:
         return moved
     if compat.ingest_lacks_locks(request, parts.locks):
-        return parts.locking.explain_loss(request.txn.attempt, keys[0])
+        return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
     if parts.boundaries.pending_split is not None:
         return parts.waits.for_descriptor(handle, request)
     at = request.at or parts.timestamps.choose_bound(Timestamp(0))
@@ -44,6 +45,6 @@ def on_ingest(parts: Parts, request: api.Ingest, handle: Handle) -> Reply:
 def complete(parts: Parts, proposal: Proposal, effect: Effect) -> None:
     assert isinstance(proposal.command, IngestCommand)
     if effect.verdict is Verdict.TOO_OLD:
-        parts.proposals.respond(proposal, api.Wounded("it lasted longer than versions are kept"))
+        parts.proposals.respond(proposal, api.Wounded(reasons.OUTLIVED_VERSIONS))
     else:
         parts.proposals.respond(proposal, api.Prepared(proposal.command.at))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from txndb.clock import TimeSource
-from txndb.errors import SqlError
+from txndb.errors import SqlError, reasons
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
@@ -140,17 +140,17 @@ class Locking:
             self._locks.take(entry, request.unlocked, EXCLUSIVE)
             entry.heard_us = entry.heard_us or self._time.monotonic_us()
         if entry.waited:  # A cancelled statement may still wait for a lock.
-            self.cancel_waits(entry, api.Wounded("its commit has begun"))
+            self.cancel_waits(entry, api.Wounded(reasons.COMMIT_BEGUN))
 
-    def explain_loss(self, attempt: bytes, key: bytes, reason: str = "its locks were lost") -> api.Wounded:
-        """Return the `Wounded` response for a transaction that has lost its locks.
-
-        If an older transaction is known to have taken them, the response names it and the contended key. Otherwise it
-        carries `reason` and `key`.
-        """
-        cause = self._locks.causes.get(attempt)
-        if cause is not None:
-            return api.Wounded("an older transaction needed its locks", *cause)
+    def explain_loss(
+        self, attempt: bytes, token: bytes, key: bytes, reason: str = reasons.LOCKS_LOST
+    ) -> api.Wounded:
+        """Return the response for a transaction that has lost its locks. `reason` applies if the cause is unknown."""
+        locks = self._locks
+        if token in locks.causes:
+            return locks.causes[token]
+        if locks.is_of_former_leader(token) and locks.find(attempt, token) is None:
+            return api.Wounded(reasons.NEW_LEADER)
         return api.Wounded(reason, key)
 
     # -- releasing -------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class Locking:
         entry.bound = Timestamp(0)
         locks = self._locks
         if entry.waited:
-            self._respond(locks.waiters_of(entry), api.Wounded("it has ended"))
+            self._respond(locks.waiters_of(entry), locks.causes.get(entry.token, api.Wounded(reasons.ENDED)))
         locks.release(entry)
         if locks.wounded or locks.granted or locks.spared:
             self.drain()
@@ -188,7 +188,9 @@ class Locking:
             for entry, waiters in wounded:
                 if entry.wounded_for is not None:
                     self._contention.count_abort(entry.wounded_for)
-                response = self.explain_loss(entry.attempt, key=b"", reason="")
+                response = self.explain_loss(
+                    entry.attempt, entry.token, key=b"", reason=reasons.OLDER_TRANSACTION
+                )
                 self._respond(waiters, response)
                 self._out.append(NotifyWounded(entry, response))
             self._redispatch([waiter.parked for waiter in granted])

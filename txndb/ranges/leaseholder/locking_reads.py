@@ -6,6 +6,7 @@ release or pass on these locks are handled here too.
 
 from __future__ import annotations
 
+from txndb.errors import reasons
 from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api, compat
 from txndb.ranges.escalation import escalate
@@ -28,7 +29,7 @@ def on_get(parts: Parts, request: api.Get, handle: Handle) -> Reply:
         request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
     )
     if entry is None:
-        return parts.locking.explain_loss(request.txn.attempt, keys[0])
+        return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
     if mode == compat.FREE_ONLY:
         return _get_skip_locked(parts, request, entry, handle)
     entry.origins.add_keys(request.statement_id, mode, keys)
@@ -110,7 +111,7 @@ def on_scan(parts: Parts, request: api.Scan, handle: Handle) -> Reply:
         request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
     )
     if entry is None:
-        return parts.locking.explain_loss(request.txn.attempt, request.start)
+        return parts.locking.explain_loss(request.txn.attempt, request.token, request.start)
     page = parts.reader.page(request, TIMESTAMP_MAX)
     start, end = page.covered(request.start, request.end, request.reverse)
     entry.origins.add_span(request.statement_id, request.mode, start, end)
@@ -154,7 +155,7 @@ def on_lock_span(parts: Parts, request: api.LockSpan, handle: Handle) -> Reply:
         return moved
     entry = parts.locking.open(request.txn, request.token, no_wound=request.no_wound)
     if entry is None:
-        return parts.locking.explain_loss(request.txn.attempt, request.start)
+        return parts.locking.explain_loss(request.txn.attempt, request.token, request.start)
     entry.origins.add_span(request.statement_id, EXCLUSIVE, request.start, request.end)
     if not parts.locking.acquire(entry, [(request.start, request.end, EXCLUSIVE)], handle, request):
         return DEFERRED
@@ -166,7 +167,7 @@ def on_escalate(parts: Parts, request: api.Escalate, handle: Handle) -> Reply:
         return moved
     entry = parts.locks.find(request.txn.attempt, request.token)
     if entry is None or entry.state is not EntryState.ACTIVE:
-        return parts.locking.explain_loss(request.txn.attempt, request.start)
+        return parts.locking.explain_loss(request.txn.attempt, request.token, request.start)
     return api.Escalated(escalate(parts.locks, entry, (request.start, request.end), request.mode))
 
 
@@ -177,7 +178,9 @@ def on_validate(parts: Parts, request: api.Validate, handle: Handle) -> Reply:
         return moved
     entry = parts.locks.find(request.txn.attempt, request.token)
     if entry is None or not entry.protects(request.locks, written=[]):
-        return parts.locking.explain_loss(request.txn.attempt, starts[0], "its read locks were lost")
+        return parts.locking.explain_loss(
+            request.txn.attempt, request.token, starts[0], reasons.READ_LOCKS_LOST
+        )
     if parts.timestamps.park_if_future(request.at, handle, request):
         return DEFERRED
     parts.timestamps.record_read(request.at)
@@ -220,7 +223,7 @@ def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) 
         entry.successor = request.successor
         # A cancelled statement may still wait for a lock, which would hold the others back.
         if entry.waiters:
-            parts.locking.cancel_waits(entry, api.Wounded("its commit has begun"))
+            parts.locking.cancel_waits(entry, api.Wounded(reasons.COMMIT_BEGUN))
         entry.confirm_alive(parts.time.monotonic_us())
     return api.Ok()
 

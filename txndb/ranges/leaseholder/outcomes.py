@@ -10,6 +10,7 @@ keys, which prevents that key from ever being prepared (M8).
 
 from __future__ import annotations
 
+from txndb.errors import reasons
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import (
@@ -59,7 +60,7 @@ def on_decide(parts: Parts, request: api.Decide, handle: Handle) -> Reply:
     if (reply := reply_if_decided(parts, attempt, request.anchor, handle)) is not None:
         return reply
     if attempt not in parts.state.prepares:
-        return api.Wounded("its prepare record at the anchor is gone", request.anchor)
+        return api.Wounded(reasons.ANCHOR_PREPARE_GONE, request.anchor)
     if attempt in parts.proposals.by_attempt:
         return parts.waits.for_attempt(attempt, handle, request)
     if parts.timestamps.park_if_future(request.at, handle, request):
@@ -114,7 +115,7 @@ def complete(parts: Parts, proposal: Proposal, effect: Effect) -> None:
         if entry is not None and entry.state is EntryState.PROPOSED:
             parts.locking.end(entry)
         if effect.verdict is Verdict.NO_RECORD:
-            parts.proposals.respond(proposal, api.Wounded("its prepare record at the anchor is gone"))
+            parts.proposals.respond(proposal, api.Wounded(reasons.ANCHOR_PREPARE_GONE))
         else:
             parts.proposals.respond(proposal, _unknown_outcome())
     elif attempt in parts.state.prepares:

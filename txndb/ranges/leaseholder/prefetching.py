@@ -22,7 +22,7 @@ def on_prefetch(parts: Parts, request: api.Prefetch, handle: Handle) -> Reply:
     is_new = not request.token and request.txn.attempt not in locks.entries
     entry = parts.locking.open(request.txn, request.token, no_wound=request.no_wound)
     if entry is None:
-        return parts.locking.explain_loss(request.txn.attempt, keys[0])
+        return parts.locking.explain_loss(request.txn.attempt, request.token, keys[0])
     is_free = locks.can_take(entry, request.keys) and locks.can_take(entry, request.existence_keys, SHARED)
     if not is_free or (gathered := parts.reader.gather_newest(request.keys)) is None:
         if is_new:

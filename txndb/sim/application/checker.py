@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from txndb.errors.retry_causes import MESSAGES, RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.application.transaction import Record
@@ -24,20 +25,18 @@ _RECOVERY_S: Final = 3.0
 """Elections and reconnections can follow a fault's repair by this long."""
 _SHOWN_MAX: Final = 3
 
-_LOCKS_LOST: Final = (
-    "locks were lost",
-    "its locks in one range were lost",
-    "its locks do not cover what it commits",
-    "it was aborted while its commit was under way",
+_AFTER_SILENCE: Final = (
+    RetryCause.SILENT_GATEWAY,
+    RetryCause.COMMIT_INTERRUPTED,
+    RetryCause.LEASE_EXPIRED,
+    RetryCause.SCHEMA_CHANGE,
+    RetryCause.LEADER_CHANGE,  # A later leader does not know why its predecessor dropped the locks.
 )
-_RECOVERED: Final = ("it was aborted by recovery", "its prepare record", "its outcome is being resolved")
-_LEASE_LOST: Final = ("catalog lease", "schema change")
-_LEASE_ENDED: Final = "its catalog lease ended before its commit timestamp"
 
 
-def _aborted(record: Record, *causes: str) -> bool:
+def _aborted(record: Record, *causes: RetryCause) -> bool:
     return record.error.startswith(SqlState.SERIALIZATION_FAILURE) and any(
-        cause in record.error for cause in causes
+        MESSAGES[cause] in record.error for cause in causes
     )
 
 
@@ -52,29 +51,29 @@ def client_hung_up(record: Record, conditions: Conditions) -> bool:
 
 def gateway_ended(record: Record, conditions: Conditions) -> bool:
     """The client's node has died, or is stopping and has given up its catalog lease."""
-    has_cause = record.error.startswith(("closed", SqlState.ADMIN_SHUTDOWN)) or _aborted(record, *_LEASE_LOST)
+    has_cause = record.error.startswith(("closed", SqlState.ADMIN_SHUTDOWN)) or _aborted(
+        record, RetryCause.NODE_STOPPING
+    )
     return has_cause and conditions.held(Condition.ENDED, record.began_s, record.ended_s, record.machine)
 
 
 def gateway_was_silent(record: Record, conditions: Conditions) -> bool:
     """Leaseholders drop the locks of a gateway that they cannot reach, and DDL waits out its catalog lease."""
-    return _aborted(record, *_LOCKS_LOST, *_RECOVERED, *_LEASE_LOST) and _met(
-        record, conditions, Condition.SILENT, record.machine
-    )
+    return _aborted(record, *_AFTER_SILENCE) and _met(record, conditions, Condition.SILENT, record.machine)
 
 
 def cluster_was_unavailable(record: Record, conditions: Conditions) -> bool:
     """A quorum, a trusted clock or disk space was missing, perhaps until a commit had outlasted its catalog lease."""
     has_cause = record.error.removeprefix("closed: ").startswith(
         (SqlState.CANNOT_CONNECT_NOW, SqlState.TRANSACTION_RESOLUTION_UNKNOWN, SqlState.DISK_FULL)
-    ) or _aborted(record, _LEASE_ENDED)
+    ) or _aborted(record, RetryCause.LEASE_EXPIRED)
     return has_cause and _met(record, conditions, Condition.FAULT)
 
 
 def leader_failed(record: Record, conditions: Conditions) -> bool:
     """Locks live in their leaseholder's memory, and are lost with it."""
     return (
-        _aborted(record, *_LOCKS_LOST)
+        _aborted(record, RetryCause.LEADER_CHANGE, RetryCause.COMMIT_INTERRUPTED)
         and conditions.held(Condition.FAILOVER, record.began_s, record.ended_s)
         and _met(record, conditions, Condition.FAULT)
     )

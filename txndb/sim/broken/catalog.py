@@ -67,7 +67,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "D1": [Variant(UserLease, "not_after", property(lambda self: TIMESTAMP_MAX))],
     "D2": [
         Variant(ObjectRevocation, "_wait_for_holder", _ignore_older_users),
-        Variant(Users, "_wound_users", lambda self, conflicts, age, local_ddl: []),
+        Variant(Users, "_wound_users", lambda self, conflicts, age, local_ddl, reason="": []),
         Variant(LeaseTable, "_cap_revoked", lambda self, number, used_ts: None),
         Variant(LeaseTable, "_cap_objects", lambda self, number, objects, at: None),
     ],

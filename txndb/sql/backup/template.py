@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from txndb.encoding.locations import IndexLocation
 from txndb.errors import RetryError
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.backup.protected_timestamps import protect_until
 from txndb.sql.backup.restore import assign_ids, create_objects, moved_indexes, moved_key
@@ -74,7 +75,7 @@ def _keep_shared_objects(c: DdlContext, template: TemplateSnapshot, selection: S
             tablespace = c.catalog.by_id(table.group.id)
             is_outdated |= not isinstance(tablespace, TablespaceDesc) or tablespace.group != table.group
     if is_outdated:
-        raise RetryError("the catalog changed while the statement ran")
+        raise RetryError("the catalog changed while the statement ran").with_cause(RetryCause.SCHEMA_CHANGE)
 
 
 async def _copy_rows(

@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
-from txndb.errors import RetryError
+from txndb.errors import RetryError, reasons
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
@@ -28,12 +29,13 @@ Wait = Callable[[int], Awaitable[None]]
 """Waits until a statement may go on. Its argument is the session's lock timeout, or 0."""
 
 ANY_TIME_MIN = Timestamp(0)
-CHANGED = "a schema change affected an object that the transaction uses"
 
 
 class CatalogOutdatedError(RetryError):
     """An object that a statement needs has changed or is about to. The statement must be rebound under a newer
     lease."""
+
+    cause = RetryCause.SCHEMA_CHANGE
 
 
 class CatalogLease:
@@ -178,6 +180,10 @@ class CatalogLease:
         It is 0 for a historical catalog, and wherever no node's lease stands behind this one.
         """
         return ANY_TIME_MIN
+
+    def end_reason(self) -> str:
+        """Return why the lease cannot be used for longer."""
+        return reasons.CATALOG_LEASE_EXPIRED
 
     def is_usable(self, newest_read_ts: int = 0) -> bool:
         """Return whether the lease is still valid: no conflicting DDL can have committed, so data just read matches

@@ -14,11 +14,14 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import RetryError
+from txndb.errors.retry_causes import RetryCause
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc
 
 
 class NewerTableError(RetryError):
     """A function needs a table that has no readable form at the snapshot of its READ COMMITTED statement."""
+
+    cause = RetryCause.SCHEMA_CHANGE
 
     def __init__(self, table_name: str) -> None:
         super().__init__(

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from txndb.errors import ConcurrentUpdateError
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
@@ -56,7 +57,7 @@ class Pruning:
         if level.moved_ids & (needed if former_test is None else needed | former_test(values)):
             raise ConcurrentUpdateError(
                 f'Table "{level.table.name}" gained or lost a partition after the transaction took its snapshot.'
-            )
+            ).with_cause(RetryCause.SCHEMA_CHANGE)
         for child_id in filter(needed.__contains__, level.table.child_ids):
             self.refuse_moved(values, child_id)
 

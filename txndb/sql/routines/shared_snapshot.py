@@ -7,6 +7,7 @@ volatile function may have run DDL (rule S3).
 from __future__ import annotations
 
 from txndb.errors import RetryError
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.newer_facts import combined
@@ -54,7 +55,9 @@ class SharedSnapshot:
             committed = for_queries_at(self._past, base)
             if altered_tables(base, catalog) and committed.changes_since(base):
                 # The query may have to read the newest rows (rule D11), which a table's former storage lacks.
-                raise RetryError("the catalog changed while the statement ran", hint="Retry the transaction.")
+                raise RetryError(
+                    "the catalog changed while the statement ran", hint="Retry the transaction."
+                ).with_cause(RetryCause.SCHEMA_CHANGE)
             adapted = catalog.rebased(base, committed).with_newer_facts(committed.newer_facts)
         if catalog_use.own_ddl and self._first_catalog is not None and self._first_base is not None:
             own_facts = facts_of_changed_tables(self._first_catalog.rebased(self._first_base, base), catalog)

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from txndb.errors import FeatureNotSupportedError, OutcomeUnknownError, RetryError, sql_error
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
@@ -166,10 +167,12 @@ async def _protect(kv: KV, stored: dict[int, list[TableDesc]], at: Timestamp, un
     try:
         await protect_until(kv, table_ids, at, until)
     except OutcomeUnknownError as error:  # A second protection does no harm.
-        raise RetryError("the snapshot may not have been protected") from error
+        raise RetryError("the snapshot may not have been protected").with_cause(
+            RetryCause.COMMIT_INTERRUPTED
+        ) from error
     # A leader that has read the protections just before the commit collects up to its own time, less the retention.
     if physical_us(kv.clock.latest()) + kv.clock.error_bound_us - kv.limits.versions_us >= physical_us(at):
-        raise RetryError("the snapshot became too old before it was protected")
+        raise RetryError("the snapshot became too old before it was protected").with_cause(RetryCause.TOO_OLD)
 
 
 async def _divide(

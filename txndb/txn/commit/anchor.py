@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError
+from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.attempt import Attempt
@@ -77,7 +77,7 @@ class AnchorClient:
             return response if isinstance(response, api.Outcome) else await self.ask_outcome()
         if isinstance(response, api.Outcome):
             if response.status == api.OutcomeStatus.UNKNOWN_TOO_OLD:  # The only copy had no effect (M6).
-                raise self._attempt.fail(api.OUTLIVED_RETENTION)
+                raise self._attempt.fail(reasons.OUTLIVED_RETENTION)
             return response
         if isinstance(response, api.Refused):
             raise_refusal(response)

@@ -22,7 +22,7 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError, UnavailableError
+from txndb.errors import OutcomeUnknownError, TransactionTooLongError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import Timestamp, attempt_start, physical_us
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -245,7 +245,7 @@ class Committer:
         if age_us > OUTCOME_TTLS_MAX * gateway.outcome_ttl_us:
             raise TransactionTooLongError(
                 "could not serialize access: the transaction has run for too long to commit",
-                detail=f"Reason: {api.OUTLIVED_RETENTION}.",
+                detail=f"Reason: {reasons.OUTLIVED_RETENTION}.",
                 hint="Divide the work into shorter transactions.",
             )
         if gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
@@ -447,7 +447,7 @@ class Committer:
             if has_participants:
                 self._cleanup().after_abort()
             self._anchor.raise_deferred_cancellation()
-            raise self._attempt.fail("it was aborted while its commit was under way")
+            raise self._attempt.fail(reasons.ABORTED_IN_DOUBT)
         state.enter(Phase.UNKNOWN)
         self._gateway.unregister(self._attempt)
         raise OutcomeUnknownError("the commit's outcome is unknown: its record has been garbage-collected")

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
+from txndb.errors import reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -190,7 +191,7 @@ class Participants:
         if isinstance(response, api.Outcome):
             if response.status == api.OutcomeStatus.COMMITTED:
                 raise AlreadyCommitted(response)
-            raise self._attempt.fail("it was aborted by recovery")
+            raise self._attempt.fail(reasons.RECOVERED)
         return self._attempt.expect(response, expected)
 
     def decision(self, commit_ts: Timestamp) -> api.Decide:

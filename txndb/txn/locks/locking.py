@@ -11,7 +11,14 @@ from functools import partial
 from itertools import repeat
 from typing import Final
 
-from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, TxndbError, UnavailableError
+from txndb.errors import (
+    AnswerTooLargeError,
+    LimitError,
+    LockTimeoutError,
+    TxndbError,
+    UnavailableError,
+    reasons,
+)
 from txndb.primitives.ids import Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -335,12 +342,12 @@ class Locker:
         """
         if self.attempt.yielding.read_ts:
             if token:
-                raise self.attempt.fail("it yielded its locks while one of its reads was still in progress")
+                raise self.attempt.fail(reasons.YIELD_DURING_READ)
             return
         footprint = self.attempt.footprint
         earlier_token = footprint.token_for(descriptor)
         if earlier_token and earlier_token != token:
-            raise self.attempt.fail("its locks in one range were lost")
+            raise self.attempt.fail(reasons.TOKEN_CHANGED)
         footprint.add(descriptor, Token(token), spans)
         locks_max = self.gateway.limits.transaction_locks
         if len(footprint.spans) > locks_max:

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
+from txndb.errors import reasons
 from txndb.ranges import api
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
 from txndb.releases.versions import Since
@@ -79,7 +80,7 @@ def _failing_if_interrupted(attempt: Attempt) -> Iterator[None]:
         yield
     except BaseException:
         # An abandoned request might release locks that the attempt takes later.
-        attempt.fail("a rollback to a savepoint was cut short")
+        attempt.fail(reasons.RELEASE_INTERRUPTED)
         raise
 
 

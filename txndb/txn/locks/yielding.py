@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from txndb.errors import SnapshotTooOldError, TxndbError, UnavailableError
+from txndb.errors import SnapshotTooOldError, TxndbError, UnavailableError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.txn.attempt import Attempt
@@ -55,9 +55,9 @@ def try_yield(gateway: Gateway, attempt: Attempt, key: bytes = b"") -> bool:
     clock = gateway.clock
     read_ts = max(clock.latest(), clock.now(), Timestamp(attempt.bounds.newest_seen + 1), lease.not_before)
     if not clock.within_bound():
-        attempt.on_wound("it had to yield while its node's clock was not reliable", key)
+        attempt.on_wound(reasons.YIELD_WITHOUT_CLOCK, key)
     elif read_ts > lease.not_after:
-        attempt.on_wound("it had to yield after its catalog lease had ended", key)
+        attempt.on_wound(lease.end_reason(), key)
     else:
         clock.observe(read_ts)
         lease.pin(read_ts)
@@ -73,9 +73,7 @@ async def _validate_and_release(gateway: Gateway, attempt: Attempt) -> None:
         attempt.check_not_wounded()
         await validate(gateway, attempt)
     except TxndbError as error:
-        attempt.fail(
-            f"its reads could not be validated when it yielded: {error.message}", attempt.yielding.key
-        )
+        attempt.fail(f"{reasons.YIELD_NOT_VALIDATED}: {error.message}", attempt.yielding.key)
     gateway.spawn(held_locks.release_and_unregister(gateway, attempt), "release")
 
 
@@ -92,7 +90,7 @@ async def wait_until_valid(attempt: Attempt) -> None:
     if not validation.done():
         await asyncio.wait([validation])  # A canceled statement must not cancel the validation.
     if validation.cancelled():
-        raise attempt.fail("its node stopped while it was yielding its locks")
+        raise attempt.fail(reasons.STOP_DURING_YIELD)
     attempt.check_not_wounded()
 
 
@@ -120,9 +118,7 @@ async def read(gateway: Gateway, attempt: Attempt, key: bytes, request: api.Lock
             key, as_snapshot_read(attempt, request), gateway.sender.deadline_us()
         )
     except SnapshotTooOldError:
-        raise attempt.fail(
-            "it yielded its locks, and the row versions of its snapshot have since been garbage-collected"
-        ) from None
+        raise attempt.fail(reasons.SNAPSHOT_COLLECTED) from None
 
 
 def as_snapshot_read(attempt: Attempt, request: api.LockingRequest) -> api.SnapshotGet | api.SnapshotScan:

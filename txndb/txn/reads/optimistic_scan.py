@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from txndb.errors import SqlError
+from txndb.errors import SqlError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -40,10 +40,12 @@ async def validate(sender: Sender, attempt: Attempt, read_ts: Timestamp) -> None
         try:
             async with asyncio.timeout(VALIDATION_TIMEOUT_S):
                 is_unchanged = await _has_no_new_match(sender, attempt.meta.attempt, page, read_ts)
-        except (TimeoutError, SqlError):  # The filter may fail for a new row.
+        except TimeoutError:
+            raise attempt.fail(reasons.SCAN_UNCONFIRMED, page.start) from None
+        except SqlError:  # The filter may fail for a new row.
             is_unchanged = False
         if not is_unchanged:
-            raise attempt.fail("another transaction wrote a row that it would have chosen", page.start)
+            raise attempt.fail(reasons.NEW_MATCHING_ROW, page.start)
 
 
 async def _has_no_new_match(

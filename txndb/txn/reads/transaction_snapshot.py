@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 
 from txndb.errors import ConcurrentUpdateError
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.ids import Timestamp
 from txndb.releases.versions import Since
 from txndb.storage.history import Period, Version
@@ -48,7 +49,9 @@ class PinnedSnapshot:
 
     def require_visible(self, start: bytes, end: bytes) -> None:
         if any(low < end and start < high for low, high in self.hidden_spans):
-            raise ConcurrentUpdateError("A table or index was built after the transaction took its snapshot.")
+            raise ConcurrentUpdateError(
+                "A table or index was built after the transaction took its snapshot."
+            ).with_cause(RetryCause.SCHEMA_CHANGE)
 
     async def require_unchanged(self, keys: Sequence[bytes], lock: Lock = Lock.EXCLUSIVE) -> None:
         locker = self.locker

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from txndb.errors import ConcurrentUpdateError, FeatureNotSupportedError, sql_error
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
@@ -300,7 +301,7 @@ def _as_of_snapshot(st: BindContext, table: TableDesc, *, only: bool) -> TableDe
     if newer.moved_child_ids and not (only or table.strategy):  # Pruning decides about partitions.
         raise ConcurrentUpdateError(
             f'Table "{table.name}" gained or lost a child after the transaction took its snapshot.'
-        )
+        ).with_cause(RetryCause.SCHEMA_CHANGE)
     return newer.withheld_from(table)
 
 

@@ -296,6 +296,6 @@ class CopyFrom:
             finally:
                 await self.block.rollback()
             if found is not error and isinstance(found, RetryError):
-                return RetryError("the transaction of COPY was aborted by a conflict", detail=error.message)
+                return RetryError(found.message, detail=error.message).with_cause(found.cause)
             return found
         return await self.session.transactions.failed(error)

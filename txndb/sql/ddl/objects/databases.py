@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, RetryError, sql_error
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import DatabaseDesc, ExtensionDesc, copied, recorded
@@ -99,7 +100,7 @@ async def _create_from_template(
     loaded = await load_resolved(c.virtual, view, await read_version(view), c.catalog.tracking(None))
     catalog = loaded.tracking(None)
     if catalog.by_id(template.id) != template:
-        raise RetryError("the catalog changed while the statement ran")
+        raise RetryError("the catalog changed while the statement ran").with_cause(RetryCause.SCHEMA_CHANGE)
     has_large_objects = not await LargeObjectStore(template).is_empty(view)
     is_empty = not has_large_objects and all(
         isinstance(one, ExtensionDesc) for one in catalog.contents(template.id)

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from txndb.encoding.keys import index_span_of
 from txndb.errors import RetryError, SnapshotTooOldError
+from txndb.errors.retry_causes import RetryCause
 from txndb.releases.versions import Since
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.references.cache import PAGE_PAIRS, IndexCopy, ReferenceCache
@@ -126,7 +127,7 @@ class ReferenceView:
                 raise RetryError(
                     f'the versions of table "{self._table.name}" were garbage-collected during its scan',
                     hint="Retry the transaction.",
-                ) from error
+                ).with_cause(RetryCause.TOO_OLD) from error
         async for batch in scan(self._ordinary):
             yield batch
 

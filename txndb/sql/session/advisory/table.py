@@ -36,6 +36,7 @@ from txndb.errors import (
     TxndbError,
     UnavailableError,
     log_if_internal,
+    reasons,
 )
 from txndb.primitives.ids import Timestamp, make_timestamp, physical_us
 from txndb.releases.versions import Since
@@ -144,6 +145,9 @@ class SessionLease:
         self.not_before = Timestamp(0)
         self.not_after = end
 
+    def end_reason(self) -> str:
+        return reasons.ADVISORY_LEASE_EXPIRED
+
 
 class CommitDeadline:
     """The interval in which a transaction may commit: the overlap of its catalog lease and its advisory lock lease."""
@@ -163,6 +167,10 @@ class CommitDeadline:
     def not_after(self) -> Timestamp:
         """The end of the lease that expires first."""
         return min(self._lease.not_after, self._session_lease.not_after)
+
+    def end_reason(self) -> str:
+        first = self._lease if self._lease.not_after == self.not_after else self._session_lease
+        return first.end_reason()
 
 
 class AdvisoryLockTable:

@@ -6,6 +6,7 @@ import enum
 from typing import Final
 
 from txndb.errors import InternalError
+from txndb.errors.retry_causes import RetryCause
 from txndb.sql.session.shared.abort_causes import AbortCause, abort_cause
 
 
@@ -65,7 +66,7 @@ class BlockState:
         self.read_mode = ReadMode.SERIALIZABLE
         self.reads_past = False
         """Whether the catalog and the rows are those of a past time, to which today's privileges apply (rule S2)."""
-        self.abort_cause: AbortCause | None = None
+        self.abort_cause: AbortCause | RetryCause | None = None
         """The cause of the error from which the transaction has not recovered, if any."""
 
     @property

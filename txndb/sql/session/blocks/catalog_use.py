@@ -17,8 +17,10 @@ from txndb.errors import (
     InternalError,
     LockTimeoutError,
     RetryError,
+    reasons,
     sql_error,
 )
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.holdings import Charge
 from txndb.primitives.ids import Timestamp
@@ -26,7 +28,7 @@ from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import Descriptor, ForeignKeyDesc, SequenceDesc, TableDesc
-from txndb.sql.catalog.leases import ANY_TIME_MIN, CHANGED, CatalogLease, CatalogOutdatedError, Wait
+from txndb.sql.catalog.leases import ANY_TIME_MIN, CatalogLease, CatalogOutdatedError, Wait
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statement_lookups import StatementLookups
@@ -449,8 +451,12 @@ class CatalogUse:
             if self.lease.is_outdated():
                 raise CatalogOutdatedError("the catalog changed while the statement ran")
             return
-        if not self.lease.not_before <= snapshot_ts <= self.lease.not_after:
-            raise RetryError("the catalog changed while the statement ran")
+        if snapshot_ts > self.lease.not_after:
+            raise reasons.retry_error(self.lease.end_reason())
+        if snapshot_ts < self.lease.not_before:
+            raise RetryError("the catalog changed while the statement ran").with_cause(
+                RetryCause.SCHEMA_CHANGE
+            )
         self.lease.note_use(snapshot_ts)
 
     def check_not_ended(self) -> None:
@@ -462,9 +468,7 @@ class CatalogUse:
         """
         lease = self.lease
         if lease is not None and not lease.is_usable(0 if self.txn is None else self.txn.newest):
-            has_expired = lease.has_run_out(0 if self.txn is None else self.txn.newest)
-            message = "the transaction outlived its catalog lease" if has_expired else CHANGED
-            raise RetryError(message, hint="Retry the transaction.")
+            raise reasons.retry_error(lease.end_reason())
 
     # --- sequences
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from txndb.errors import TxndbError
+from txndb.errors import RetryError, TxndbError
+from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 
 
@@ -42,8 +43,10 @@ CAUSES_BY_SQLSTATE: Final[dict[str, AbortCause]] = {
 """A key of two characters stands for a whole class of SQLSTATEs."""
 
 
-def abort_cause(error: BaseException) -> AbortCause:
-    """Return the cause under which a transaction is counted if this error ends it."""
+def abort_cause(error: BaseException) -> AbortCause | RetryCause:
+    """Return the cause under which a transaction is counted if this error ends it. 40001 has finer causes."""
     if not isinstance(error, TxndbError):
         return AbortCause.ERROR if isinstance(error, Exception) else AbortCause.CANCELED
+    if error.code == SqlState.SERIALIZATION_FAILURE:
+        return error.cause if isinstance(error, RetryError) else RetryCause.OTHER
     return CAUSES_BY_SQLSTATE.get(error.code) or CAUSES_BY_SQLSTATE.get(error.code[:2], AbortCause.ERROR)

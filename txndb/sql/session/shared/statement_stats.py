@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.histogram import Histogram
 from txndb.primitives.metric_labels import labeled
 from txndb.sql.catalog.activity import (
@@ -79,6 +80,7 @@ class Statements:
         self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
         """The transactions that have ended, by database id."""
         self.aborts = dict.fromkeys(AbortCause, 0)
+        self.serialization_failures = dict.fromkeys(RetryCause, 0)
         self.shortcut_exits = dict.fromkeys(product(Shortcut, ExitReason), 0)
         self.retry_count = 0
         """The number of aborted transactions that the server has run again by itself."""
@@ -135,9 +137,12 @@ class Statements:
         """Write PostgreSQL's line for `log_min_duration_statement`, but without the statement's constants."""
         self.log(f"duration: {spent_us / 1000:.3f} ms  statement: {for_log(_shortened(text))}")
 
-    def count_abort(self, counts: TransactionCounts, cause: AbortCause) -> None:
+    def count_abort(self, counts: TransactionCounts, cause: AbortCause | RetryCause) -> None:
         """Count a transaction that did not commit, by its cause and in the `counts` of its database."""
         counts.rollbacks += 1
+        if isinstance(cause, RetryCause):
+            self.serialization_failures[cause] += 1
+            cause = AbortCause.SERIALIZATION_FAILURE
         self.aborts[cause] += 1
 
     def id_of(self, role_id: int, database_id: int, text: str) -> int:
@@ -204,6 +209,10 @@ class Statements:
             **{
                 labeled("txndb_transaction_aborts_total", cause=cause): count
                 for cause, count in self.aborts.items()
+            },
+            **{
+                labeled("txndb_serialization_failures_total", cause=cause): count
+                for cause, count in self.serialization_failures.items()
             },
             **{
                 labeled("txndb_shortcut_exits_total", shortcut=shortcut, reason=reason): count
