@@ -244,3 +244,28 @@ def test_merge_locks_only_the_rows_that_it_matches(is_partitioned):
     other.do(merge.format("2"))
     assert outcome_behind(one, other, merge.format("1")) == OK
     assert other.do("SELECT v FROM m ORDER BY k") == [(2,), (1,), (0,)]
+
+
+@pytest.mark.parametrize(
+    ("query", "locked"),
+    [
+        ("SELECT v FROM t JOIN unnest(ARRAY[2]) s ON k + 0 = s FOR UPDATE OF t", [2]),
+        ("SELECT b.v FROM t a, t b WHERE a.k * 2 = b.k + 4 AND a.k > b.k FOR SHARE", [2, 3]),
+        ("SELECT v FROM t WHERE k + 0 IN (SELECT min(k) + 1 FROM t) FOR UPDATE", [2]),
+        ("SELECT v FROM t ORDER BY abs(k - 2) LIMIT 1 FOR UPDATE", [2]),
+        ("SELECT v FROM (SELECT * FROM t ORDER BY v FOR UPDATE) s WHERE k = 2", [2]),
+        ("SELECT v FROM t ORDER BY k + 0 LIMIT 1 OFFSET 1 FOR UPDATE", [1, 2]),
+        (
+            "UPDATE t SET v = v WHERE k = (SELECT k FROM t ORDER BY abs(k - 2) LIMIT 1 FOR UPDATE) RETURNING v",
+            [2],
+        ),
+        ("SELECT v FROM (SELECT * FROM t FOR UPDATE) s ORDER BY abs(k - 2) LIMIT 1 FOR UPDATE", [1, 2, 3, 4]),
+    ],
+)
+def test_locking_clause_locks_the_rows_that_remain_after_joins_and_sorts(query, locked):
+    one, other = begin(world_with("INSERT INTO t VALUES (2, 20), (3, 30), (4, 40)"))
+    one.do("UPDATE t SET v = 21 WHERE k = 2")
+    assert outcome_behind(one, other, query) == OK
+    assert other.rows == [(21,)]
+    free = one.do("SELECT k FROM t FOR UPDATE SKIP LOCKED")
+    assert [k for k in range(1, 5) if (k,) not in free] == locked

@@ -40,6 +40,7 @@ from txndb.sql.executor.operators.drawing import DrawingWideProject
 from txndb.sql.executor.operators.function_scan import function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
+from txndb.sql.executor.operators.lock_results import LockResults
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
 from txndb.sql.executor.operators.locked_point import LockedPoint
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking, ViewChoice
@@ -385,6 +386,10 @@ class Builder:
         targets = [
             LockedTable(target, [node.layout[column.id] for column in target.key]) for target in node.targets
         ]
+        if node.targets[0].wait_policy == "BLOCK":
+            before = self._locking
+            rows = self.build(node.input)
+            return LockResults(rows, targets, wanted) if self._locking == before + len(targets) else rows
         self.claims_rows = True
         return LockRows(self.build(node.input), targets, wanted=wanted)
 

@@ -353,10 +353,9 @@ class PlanDescriber:
         return Node("Unique", details={"Unique Key": self._printer.texts(operator.keys)}, children=[below])
 
     def _lock_rows(self, operator: ph.ClaimedRows, wanted: Wanted) -> Node:
-        policies = sorted({"NOWAIT" if target.nowait else "SKIP LOCKED" for target in operator.targets})
-        return Node(
-            "LockRows", details={"Wait Policy": policies}, children=[self._input(operator.input, wanted)]
-        )
+        policies = sorted({target.wait_policy for target in operator.targets} - {"BLOCK"})
+        below = self._input(operator.input, wanted)
+        return Node("LockRows", details={"Wait Policy": policies} if policies else {}, children=[below])
 
     def _set_operation(self, operator: ph.SetOperation, wanted: Wanted) -> Node:
         inputs = list(_union_members(operator)) if operator.op == "UNION" else operator.inputs()

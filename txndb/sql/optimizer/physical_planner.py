@@ -207,7 +207,12 @@ class PhysicalPlanner:
         )
 
     def _plan_claim_rows(self, node: lo.ClaimRows, wanted: Wanted) -> ph.Physical:
-        return ph.ClaimedRows(targets=node.targets, **above(self.choose(node.input, wanted), costs.KEY))
+        source = below = self.choose(node.input, wanted)
+        while isinstance(source, ph.ProjectRows):
+            source = source.input
+        if node.targets[0].wait_policy == "BLOCK" and isinstance(source, ph.IndexScan):
+            return below  # The scan returns only the rows to lock.
+        return ph.ClaimedRows(targets=node.targets, **above(below, costs.KEY))
 
     def _plan_recursive(self, node: lo.Recursive, wanted: Wanted) -> ph.Physical:
         base = self.plan(node.base)

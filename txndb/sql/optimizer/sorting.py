@@ -157,7 +157,7 @@ def _rows_read(limit: Datum, offset: Datum = None) -> float:
 
 def may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
     """Whether any target uses SKIP LOCKED, in which case a LIMIT does not bound the number of rows to read."""
-    return not all(target.nowait for target in targets)
+    return any(target.wait_policy == "SKIP LOCKED" for target in targets)
 
 
 def push_limit(node: ph.Physical, bounds: tuple[Expr, ...]) -> ph.Physical:

@@ -345,18 +345,23 @@ class Shared(_Unary, frozen=True, eq=False):
 
 
 class LockTarget(NamedTuple):
-    """A table whose rows are locked with NOWAIT or SKIP LOCKED. `key` holds the columns that identify a row."""
+    """A table whose rows `ClaimRows` locks. `key` holds the columns that identify a row."""
 
     table: TableDesc
     key: tuple[Col, ...]
     lock: Lock
-    nowait: bool
+    wait_policy: str
+
+    @property
+    def nowait(self) -> bool:
+        return self.wait_policy == "NOWAIT"
 
 
 class ClaimRows(_Passing, frozen=True, eq=False):
     """Locks the input's rows for NOWAIT or SKIP LOCKED, one after another as the consumer asks for them.
 
-    A row that another transaction has locked is skipped, or raises an error under NOWAIT.
+    A row that another transaction has locked is skipped, or raises an error under NOWAIT. If the targets wait
+    instead, the node only marks the rows to lock below SERIALIZABLE, which are fewer than its scans read.
     """
 
     targets: tuple[LockTarget, ...]

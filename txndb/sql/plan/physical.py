@@ -453,7 +453,7 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class ClaimedRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """Locks its input's rows for NOWAIT or SKIP LOCKED (see `logical.ClaimRows`).
+    """Locks its input's rows (see `logical.ClaimRows`).
 
     If `limit` is not empty, the sum of its expressions is the number of rows needed.
     """

@@ -12,7 +12,7 @@ reads too.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,7 +29,19 @@ from txndb.sql.catalog.readset import writers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
-from txndb.sql.plan.logical import Apply, Distinct, Join, JoinKind, LockTarget, Logical, Project, Scan, Shared
+from txndb.sql.plan.logical import (
+    Apply,
+    Distinct,
+    Filter,
+    Join,
+    JoinKind,
+    LockTarget,
+    Logical,
+    Project,
+    Scan,
+    Shared,
+    walk_plan,
+)
 from txndb.txn.api import Lock
 
 _STRENGTHS: Final = {
@@ -44,15 +56,14 @@ Wanted = dict[int, tuple[Lock, str]]
 
 
 def bind_locking(
-    queries: BindsQueries, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
+    queries: BindsQueries, query: ast.Query, plan: Logical, scope: Scope
 ) -> tuple[Logical, tuple[LockTarget, ...]]:
     """Apply FOR UPDATE and similar clauses to the scans of `plan`.
 
-    Return the new plan, and the tables with NOWAIT or SKIP LOCKED, whose rows a separate `ClaimRows` operator must
-    lock.
+    Return the new plan, and the tables whose rows a separate `ClaimRows` operator must lock.
     """
     wanted: Wanted = {}
-    for clause in clauses:
+    for clause in query.locking:
         if resolver := queries.st.resolving(clause):
             resolver.locked |= {n.pos: c.range for n in clause.of for c in scope.columns if c.table == n.name}
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
@@ -64,7 +75,7 @@ def bind_locking(
                 max(policy, clause.wait, key=_WAIT_POLICIES.index),
             )
     queries.st.wait_policies.update(policy for _, policy in wanted.values())
-    targets = tuple(_targets(plan, wanted))
+    targets = tuple(_targets(plan, wanted)) or _waiting_targets(query, plan, wanted)
     if keys := [column for target in targets for column in target.key]:
         plan = _with_keys(plan, keys)
         if not set(keys) <= set(plan.columns):
@@ -100,7 +111,7 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
     if isinstance(plan, Scan):
         lock, policy = wanted.get(plan.columns[0].id, (Lock.NONE, "BLOCK"))
         if policy != "BLOCK":
-            yield LockTarget(plan.table, key_of(plan.table, plan.columns), lock, policy == "NOWAIT")
+            yield LockTarget(plan.table, key_of(plan.table, plan.columns), lock, policy)
         return
     nullable: tuple[Logical, ...] = ()
     if isinstance(plan, Join):
@@ -117,6 +128,34 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
                     "FOR UPDATE cannot be applied to the nullable side of an outer join",
                 )
             yield target
+
+
+def _waiting_targets(query: ast.Query, plan: Logical, wanted: Wanted) -> tuple[LockTarget, ...]:
+    """Return the tables of a clause that waits, if a join or a sort decides which rows to lock, or in which order.
+
+    They must have one lock strength, and lie outside subqueries. Otherwise their scans lock all rows that they return.
+    """
+    if not query.order_by and not any(isinstance(node, Join | Apply) for node in walk_plan(plan)):
+        return ()
+    scans = [scan for scan in _joined_scans(plan) if scan.columns[0].id in wanted and not scan.wait_policy]
+    if len(scans) < len(wanted) or len(set(wanted.values())) != 1:
+        return ()
+    return tuple(
+        LockTarget(scan.table, key_of(scan.table, scan.columns), *wanted[scan.columns[0].id])
+        for scan in scans
+    )
+
+
+def _joined_scans(plan: Logical) -> Iterator[Scan]:
+    """Yield the scans of which each output row contains one whole row."""
+    if isinstance(plan, Scan):
+        yield plan
+    elif isinstance(plan, Filter | Apply):
+        yield from _joined_scans(plan.input)
+    elif isinstance(plan, Join) and plan.kind in (JoinKind.INNER, JoinKind.LEFT):
+        yield from _joined_scans(plan.left)
+        if plan.kind is JoinKind.INNER:
+            yield from _joined_scans(plan.right)
 
 
 def _with_keys(plan: Logical, keys: list[Col]) -> Logical:

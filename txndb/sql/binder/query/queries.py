@@ -415,7 +415,7 @@ class SelectBinder:
         if self.query.locking:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")
-            plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
+            plan, self.claims = bind_locking(self.queries, self.query, plan, self.scope)
         plan = self._bind_keys_for_subqueries(plan)
         targets = self._targets()
         if self.st.resolving(select):

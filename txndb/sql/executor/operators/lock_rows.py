@@ -37,10 +37,19 @@ AT_ONCE: Final = 64
 """The most rows that one request tries to lock."""
 RESTARTS_MAX: Final = 20
 """After this many restarts, SKIP LOCKED skips all changed rows."""
+Bounds = Callable[[Row, Sequence[Datum], EvalContext], Row]
+
+
+def wanted_count(wanted: Bounds | None, x: ExecContext) -> int | None:
+    """Return the sum of LIMIT and OFFSET, or None if all rows are wanted."""
+    if wanted is None:
+        return None
+    bounds = wanted((), x.params, x.env)
+    return None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
 
 
 class LockedTable:
-    """A table that SKIP LOCKED or NOWAIT applies to, with the positions of its primary key in the input rows."""
+    """A table that a locking clause applies to, with the positions of its primary key in the input rows."""
 
     def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
         self.table = target.table
@@ -54,7 +63,7 @@ class LockedTable:
         A row is either locked (`OWN`), locked but changed after the timestamp `since` (`CHANGED`), or held by another
         transaction (`TAKEN`). With NOWAIT, the last case raises an error.
         """
-        keys = self._keys(catalog, rows)
+        keys = self.keys_of(catalog, rows)
         claims = await txn.claim(keys, self.lock, since)
         if self.lock is Lock.UPDATE:
             for at, row in enumerate(rows):
@@ -78,7 +87,7 @@ class LockedTable:
     def _table(self, catalog: Catalog, row: Row) -> TableDesc:
         return table_of(catalog, row[self.slots[0]]) if is_append_rel(self.table) else self.table
 
-    def _keys(self, catalog: Catalog, rows: Rows) -> list[bytes]:
+    def keys_of(self, catalog: Catalog, rows: Rows) -> list[bytes]:
         if is_append_rel(self.table):
             return [
                 table_codec(catalog, self._table(catalog, row)).key_of(row[self.slots[1]]) for row in rows
@@ -92,7 +101,7 @@ class LockRows(Operator):
 
     input: Operator
     targets: Sequence[LockedTable]
-    wanted: Callable[[Row, Sequence[Datum], EvalContext], Row] | None
+    wanted: Bounds | None
 
     def _to_claim(self, x: ExecContext) -> list[LockedTable]:
         """Return the tables whose rows this operator must lock, because their scans read without locks."""
@@ -108,10 +117,7 @@ class LockRows(Operator):
     async def _locked_batches(
         self, x: ExecContext, txn: Txn, targets: list[LockedTable]
     ) -> AsyncIterator[Rows]:
-        count = None
-        if self.wanted is not None:
-            bounds = self.wanted((), x.params, x.env)
-            count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
+        count = wanted_count(self.wanted, x)
         rows, has_changed = await self._choose(x, txn, targets, count)
         if has_changed:
             may_skip = len(rows) == count or x.work.restarts >= RESTARTS_MAX

@@ -22,10 +22,12 @@ from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
     Barrier,
+    ClaimRows,
     Distinct,
     Filter,
     Join,
     JoinKind,
+    LockTarget,
     Logical,
     Project,
     Scan,
@@ -98,7 +100,7 @@ def push(node: Logical, conditions: list[Expr]) -> Logical:
             return _push_below_aggregation(node, conditions)
         case Window():
             return _push_key_conditions(node, node.calls[0].partition, conditions)
-        case Sort():
+        case Sort() | ClaimRows(targets=(LockTarget(wait_policy="BLOCK"), *_)):
             return node.with_inputs((push(node.input, conditions),))
         case Distinct():
             return _push_key_conditions(node, node.on or node.columns, conditions)
