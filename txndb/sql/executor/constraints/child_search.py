@@ -140,10 +140,12 @@ class TableSearch:
         if not is_exact and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
             return self._find_guarded(removed, x, lock)
         if self._index is None:
-            return (
-                await self._locked(rows, x, lock) async for rows in self._scan_table(removed, x, txn_of(x))
-            )
+            return self._lock_table(removed, x, lock)
         return self._scan_index(self._index, removed, x, lock, needs_one=needs_one)
+
+    async def _lock_table(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
+        async for rows in self._scan_table(removed, x, txn_of(x)):
+            yield await self._locked(rows, x, lock)
 
     async def _find_guarded(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
         """Find the children without locks, and then lock them. If one is gone by then, it may have got another primary
