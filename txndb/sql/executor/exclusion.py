@@ -2,7 +2,7 @@
 
 The constraint is backed by an ordinary ordered index. Two rows can conflict only if they agree on the leading `WITH =`
 columns, so the check scans the entries with that prefix. Writers whose rows may conflict queue before it
-(`constraints.guards`), so the second one sees the first one's row. Range values `WITH &&` are sorted, so that each is
+(`writes.guards`), so the second one sees the first one's row. Range values `WITH &&` are sorted, so that each is
 compared only with those that it may overlap.
 """
 
@@ -19,13 +19,13 @@ from txndb.primitives.datum import Datum
 from txndb.sql import functions as builtin
 from txndb.sql.catalog.descriptors import column_type, table_fields
 from txndb.sql.executor.codegen import Batch, Row
-from txndb.sql.executor.constraints.guards import guard_of, lock_guards
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.sort import Order, Sort
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.writes.guards import guard_of, lock_guards
 from txndb.sql.executor.writes.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.context import EvalContext

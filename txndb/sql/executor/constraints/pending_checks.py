@@ -13,7 +13,6 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.constraints.foreign_keys import Reference, RemovedKeys, check_children, reference_of
-from txndb.sql.executor.constraints.guards import guard_of, lock_guards
 from txndb.sql.executor.constraints.referential_actions import action_of
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.deferred import PendingCheck
@@ -23,6 +22,7 @@ from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.triggers import fire_deferred
+from txndb.sql.executor.writes.guards import guard_of, lock_guards
 from txndb.sql.executor.writes.writer import in_turns, read_index_values, txn_of, unique_violation
 from txndb.txn.api import Lock
 
