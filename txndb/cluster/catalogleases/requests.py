@@ -21,7 +21,7 @@ from txndb.cluster.catalogleases.announced import LIFETIME_US, AnnouncedLocks
 from txndb.cluster.catalogleases.calls import HolderCalls
 from txndb.cluster.catalogleases.messages import LockAnnouncement, LockUsers, encode_message
 from txndb.cluster.role import NodeRole
-from txndb.errors import LockTimeoutError, sql_error
+from txndb.errors import LockTimeoutError, reasons, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.api import WaitPolicy
@@ -166,6 +166,8 @@ class LockRequests:
         suspects = set(lock.deadlocked)
         lock.deadlocked = survey.deadlocked_users(session)
         if not suspects.isdisjoint(lock.deadlocked):
+            if lock.txn.waits.is_repeated:
+                raise lock.txn.attempt.fail(reasons.SCHEMA_CHANGED)
             blockers = ", ".join(map(str, survey.blocking()[session.process_id]))
             detail = f"Process {session.process_id} waits for a metadata lock; blocked by process {blockers}."
             raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail)

@@ -34,7 +34,7 @@ from txndb.sql.catalog.readset import (
     role_attributes,
     writers_of,
 )
-from txndb.sql.catalog.snapshot import Catalog, affected_relatives, write_set
+from txndb.sql.catalog.snapshot import Catalog, Change, affected_relatives, write_set
 
 Keys = frozenset[LookupKey]
 NO_KEYS: Final[Keys] = frozenset()
@@ -54,6 +54,7 @@ class Use(enum.StrEnum):
 
 
 _ALL_USES: Final = (Use.RUNNING, Use.WRITTEN, Use.FINISHED)
+_USES_OF_LOCK: Final = (Use.RUNNING, Use.BEFORE_WRITE)
 
 _HARMLESS: Final = frozenset({"acl", "comment", "statistics"})
 """The fields, at any depth, that concern no statement which has begun. Nor does it matter that a part becomes valid."""
@@ -79,10 +80,17 @@ _FUNCTION_IDENTITY: Final = frozenset({"arguments", "result", "returns_set"})
 
 @lru_cache(maxsize=256)
 def qualified(keys: Keys, use: Use) -> Keys:
-    """Return the keys for one use of some look-ups. A key from `writers_of` says enough, and stays as it is."""
-    return frozenset(
-        key if is_writers_key(key) and use is not Use.FINISHED else f"{use}: {key}" for key in keys
-    )
+    """Return the keys for one use of some look-ups. Keys that name their use stay as they are."""
+    return frozenset(key if _names_use(key) and use is not Use.FINISHED else f"{use}: {key}" for key in keys)
+
+
+def _names_use(key: LookupKey) -> bool:
+    return is_writers_key(key) or (isinstance(key, str) and key.partition(": ")[0] in _USES_OF_LOCK)
+
+
+def table_lock_keys(relation_id: int) -> list[LookupKey]:
+    """Return the keys with which LOCK TABLE keeps a relation as it is, as an open cursor would."""
+    return [f"{use}: {relation_id}" for use in _USES_OF_LOCK]
 
 
 @lru_cache(maxsize=256)
@@ -94,24 +102,26 @@ def counter_keys(sequence_id: int) -> Keys:
 def changed_keys(before: Catalog, after: Catalog) -> Keys:
     """Return the plain and the qualified keys whose holders conflict with a change of the catalog."""
     keys = set(write_set(before, after))
-    for lookups, uses in _disturbed(before, after):
+    for lookups, uses in _disturbed(after.changes_since(before), after):
         for use in uses:
             keys |= qualified(frozenset(lookups), use)
     return frozenset(keys)
 
 
-def keys_against_writers(before: Catalog, after: Catalog, replaced: Iterable[TableDesc] = ()) -> Keys:
+def keys_against_writers(
+    changes: Iterable[Change], after: Catalog, replaced: Iterable[TableDesc] = ()
+) -> Keys:
     """Return the keys that a migration must lock once writers wait for it, given its changes so far (rule Y5).
 
     A transaction could otherwise keep such a look-up while it waits, and deadlock with the migration's commit. Plain
     queries hold none of these keys. `replaced` has the tables that the migration is about to rewrite.
     """
-    disturbed = [*_disturbed(before, after), *((lookup_keys(table), _ALL_USES) for table in replaced)]
+    disturbed = [*_disturbed(changes, after), *((lookup_keys(table), _ALL_USES) for table in replaced)]
     keys: set[LookupKey] = set()
     for lookups, uses in disturbed:
         if Use.RUNNING in uses:
             keys |= qualified(frozenset(lookups), Use.BEFORE_WRITE)
-        if Use.WRITTEN in uses:
+        if Use.WRITTEN in uses or Use.FINISHED in uses:
             keys |= qualified(frozenset(lookups), Use.WRITTEN)
     return frozenset(keys)
 
@@ -123,9 +133,11 @@ def locked_relations(keys: Keys) -> dict[int, bool]:
     return {object_id: f"{Use.RUNNING}: {object_id}" in keys for object_id in object_ids}
 
 
-def _disturbed(before: Catalog, after: Catalog) -> Iterator[tuple[list[LookupKey], Collection[Use]]]:
+def _disturbed(
+    changes: Iterable[Change], after: Catalog
+) -> Iterator[tuple[list[LookupKey], Collection[Use]]]:
     """Yield look-ups, each time with the uses of them that do not survive the change."""
-    for was, now in after.changes_since(before):
+    for was, now in changes:
         if is_harmless(was, now):
             continue
         if isinstance(now, PublicationDesc):

@@ -169,7 +169,7 @@ async def _ddl_in(
             catalog = catalog.rebased(outcome.before, catalog_use.catalog)
         session.services.disk_reserve.check(c, node, catalog_use.catalog, catalog)
         _count_definitions(session, block, catalog)
-        catalog_use.set_catalog(catalog)
+        catalog_use.set_catalog(catalog, has_settled=True)
     if outcome.catalog is not None or c.has_changed_large_objects:
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:

@@ -22,7 +22,7 @@ from contextlib import nullcontext
 from functools import partial
 
 from txndb.encoding.keys import encode_int, table_prefix
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import FeatureNotSupportedError, LockTimeoutError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
@@ -32,15 +32,25 @@ from txndb.sql.catalog.acl.lists import DELETE, INSERT, MAINTAIN, SELECT, TRUNCA
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.readset import writers_of
+from txndb.sql.catalog.store import descriptor_key
+from txndb.sql.catalog.uses import table_lock_keys
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import Txn, scan_each
+from txndb.txn.api import Lock, Txn, scan_each
 
 _BLOCK_WRITERS = ("SHARE", "SHARE ROW EXCLUSIVE", "EXCLUSIVE", "ACCESS EXCLUSIVE")
+_DESCRIPTOR_LOCKS = {
+    "SHARE UPDATE EXCLUSIVE": Lock.SHARED,
+    "SHARE": Lock.SHARED,
+    "SHARE ROW EXCLUSIVE": Lock.EXCLUSIVE,
+    "EXCLUSIVE": Lock.EXCLUSIVE,
+    "ACCESS EXCLUSIVE": Lock.EXCLUSIVE,
+}
+"""The modes that keep all changes of the table's definition out."""
 _USERS = encode_int(0)
 _MAINTAINER = encode_int(1)
 """The index ids of the two marker keys that the weaker lock modes lock. No real index has these ids."""
@@ -80,18 +90,45 @@ async def _try_to_lock(session: Session, node: ast.LockTables, block: Block, att
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
     catalog_use.bypass_cache(frozenset(table.id for table in tables if table.is_reference), writes=False)
-    if node.mode in _BLOCK_WRITERS:
-        locks = catalog_use.schema_locks()
-        keys = locks.missing_keys(attempt.committed, catalog, [table.id for table in tables])
-        if node.mode != "SHARE":
-            await attempt.queue([table for table in tables if table.is_reference])
-        await locks.shut_out(keys, catalog_use.lock_wait_us, is_ddl=False)
+    if node.mode in _DESCRIPTOR_LOCKS:
+        await attempt.queue({descriptor_key(table.id): _DESCRIPTOR_LOCKS[node.mode] for table in tables})
     elif node.mode == "ROW EXCLUSIVE":
         catalog.note(writers_of(table.id) for table in tables)
+    if node.mode in _BLOCK_WRITERS:
+        await _shut_out_and_lock(block, attempt, tables, node.mode)
+    else:
         await attempt.settle(catalog)
-    for table in tables:
-        await _lock(txn, table, node.mode)
+        await _lock_all(txn, tables, node.mode)
     await attempt.settle(catalog)
+
+
+async def _shut_out_and_lock(block: Block, attempt: DdlAttempt, tables: list[TableDesc], mode: str) -> None:
+    """Lock tables in a mode that blocks writers, without shutting out a transaction for whose row locks it waits.
+
+    The exclusive modes also conflict with the foreign key checks of child tables, which do not count as writers. Only
+    if they meet one do the two weaker of them shut out all but plain queries, as ACCESS EXCLUSIVE always does.
+    """
+    txn = block.txn
+    assert txn is not None
+    shut_out = partial(attempt.shut_out_writers, attempt.first, [table.id for table in tables])
+    if mode in ("SHARE ROW EXCLUSIVE", "EXCLUSIVE"):
+        locks = block.catalog_use.schema_locks()
+        keys_before = locks.keys
+        await shut_out(rewrites=False)
+        try:
+            with txn.nowait_scope():
+                await _lock_all(txn, tables, mode)
+        except LockTimeoutError:
+            locks.reduce(keys_before)
+        else:
+            return
+    await shut_out(rewrites=mode != "SHARE")
+    await _lock_all(txn, tables, mode)
+
+
+async def _lock_all(txn: Txn, tables: list[TableDesc], mode: str) -> None:
+    for table in tables:
+        await _lock(txn, table, mode)
 
 
 def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:
@@ -113,6 +150,7 @@ def _permitted_tables(
     if st.info.postgres.lock_privilege_covers_weaker_modes:
         suffices |= {"ACCESS SHARE": SELECT + INSERT + writing, "ROW SHARE": INSERT + writing}
     checker.must_have(found, suffices.get(mode, writing) + MAINTAIN)
+    st.catalog.note(table_lock_keys(found.id))
     if isinstance(found, TableDesc):
         yield from [found] if only else hierarchy_of(st.catalog, found)
         return

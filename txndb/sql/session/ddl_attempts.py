@@ -20,6 +20,8 @@ from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (
     Descriptor,
     FunctionDesc,
+    RoleDesc,
+    SchemaDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
@@ -27,11 +29,12 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey, lookup_keys
-from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_key, name_lock_key
 from txndb.sql.catalog.temporary import temporary_schema_of
-from txndb.sql.catalog.uses import NO_KEYS, Keys
+from txndb.sql.catalog.uses import NO_KEYS, Keys, changed_keys
 from txndb.sql.session.blocks.block import Block, SavepointMark
+from txndb.sql.session.blocks.schema_locks import StartAgainError
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 from txndb.txn.api import Lock
@@ -41,10 +44,6 @@ T = TypeVar("T")
 ENDLESS_GRACE_US: Final = 365 * 86_400_000_000
 _ERRORS_OF_WAITS: Final = (SqlState.DEADLOCK_DETECTED, SqlState.LOCK_NOT_AVAILABLE)
 _QUEUED_KINDS: Final = (TableDesc, ViewDesc, SequenceDesc, FunctionDesc, TypeDesc)
-
-
-class _StartAgainError(Exception):
-    """The statement could not settle."""
 
 
 class DdlAttempt:
@@ -64,6 +63,8 @@ class DdlAttempt:
         self._noted = use.lease.noted
         """Where SQL functions, such as a cast to regclass, record their look-ups."""
         self._noted_before = frozenset(self._noted)
+        self._only_read = NO_KEYS
+        self._is_shutting_out = False
         self.descriptor_locks: dict[bytes, Lock] = {}
 
     def tracking(self, catalog: Catalog) -> Catalog:
@@ -76,9 +77,15 @@ class DdlAttempt:
         """Implement `ddl.context.Concurrency`."""
         table_ids = list(table_ids)
         await self.settle(catalog, table_ids[:1])
+        await self.shut_out_writers(catalog, table_ids, rewrites=rewrites)
+
+    async def shut_out_writers(self, catalog: Catalog, table_ids: list[int], *, rewrites: bool) -> None:
+        """Take the metadata lock on some tables. With `rewrites`, it leaves only plain queries."""
         locks = self._use.schema_locks()
         keys = locks.missing_keys(self.committed, catalog, table_ids, rewrites=rewrites)
-        await locks.shut_out(keys, self._use.lock_wait_us)
+        self._is_shutting_out = True
+        await locks.shut_out(keys, self._use.lock_wait_us, is_ddl=self._is_ddl)
+        self._is_shutting_out = False
 
     async def settle(self, catalog: Catalog, changing_ids: Iterable[int] = ()) -> None:
         """Make the look-ups so far count, or start the statement again.
@@ -97,37 +104,42 @@ class DdlAttempt:
         for descriptor in filter(None, map(self.committed.descriptors.get, changing_ids)):
             if not self._is_temporary(catalog, descriptor):
                 shared.append(descriptor)
-        await self.queue(shared)
+        await self.queue(self._locks_for(catalog, shared) if shared else self._locks_for_temporary(changed))
         lookups = self._all_lookups()
         only_read = lookups
         if self._is_ddl:
-            only_read = NO_KEYS if shared else self._only_read_by(changed)
+            only_read = self._only_read = NO_KEYS if shared else self._only_read_by(changed)
         if not (self._is_current() and self._use.may_keep(lookups - only_read, only_read)):
-            raise _StartAgainError
+            raise StartAgainError
 
-    async def queue(self, changed: list[Descriptor]) -> None:
-        """Take the descriptor locks for changing these objects, or start the statement again once it has them."""
-        needed = self._locks_for(changed) if self.is_tentative else {}
+    async def queue(self, needed: dict[bytes, Lock]) -> None:
+        """Take descriptor locks, or start the statement again once it has them."""
+        if not self.is_tentative:
+            return
         missing = {key: lock for key, lock in needed.items() if lock > self.descriptor_locks.get(key, 0)}
         self.descriptor_locks |= missing
         if missing and not await self._use.schema_locks().try_descriptors(missing):
-            raise _StartAgainError
+            raise StartAgainError
 
     def _is_temporary(self, catalog: Catalog, descriptor: Descriptor) -> bool:
         return bool(temporary_schema_of(catalog, descriptor) or temporary_schema_of(self.first, descriptor))
 
-    def _locks_for(self, changed: list[Descriptor]) -> dict[bytes, Lock]:
+    def _locks_for(self, catalog: Catalog, changed: list[Descriptor]) -> dict[bytes, Lock]:
         """Return exclusive locks for changed objects and new names, and shared ones for the objects that were read.
 
-        Without the latter, the commits of two statements that each read what the other changes would deadlock.
+        Without the latter, the commits of two statements that each read what the other changes would deadlock. Of a
+        schema or a role, which many statements read, only the existence is locked.
         """
         locks: dict[bytes, Lock] = {}
-        if changed and self._lease.no_wound:
+        if self._lease.no_wound:
             for descriptor in self._found():
                 if isinstance(descriptor, _QUEUED_KINDS) and not temporary_schema_of(
                     self.committed, descriptor
                 ):
                     locks[descriptor_key(descriptor.id)] = Lock.SHARED
+                elif isinstance(descriptor, SchemaDesc | RoleDesc):
+                    is_dropped = descriptor.id not in catalog.descriptors
+                    locks[name_lock_key(descriptor.id)] = Lock.EXCLUSIVE if is_dropped else Lock.SHARED
             for descriptor in changed:
                 new_names = [
                     key
@@ -139,6 +151,15 @@ class DdlAttempt:
                 }
         existing = [descriptor.id for descriptor in changed if descriptor.id in self.committed.descriptors]
         return locks | dict.fromkeys(map(descriptor_key, existing), Lock.EXCLUSIVE)
+
+    def _locks_for_temporary(self, changed: list[Descriptor]) -> dict[bytes, Lock]:
+        """Return shared locks for what temporary objects depend on, since DDL relies on its list of dependents."""
+        return {
+            descriptor_key(needed.id): Lock.SHARED
+            for descriptor in (changed if self._lease.no_wound else ())
+            for needed in map(self.committed.descriptors.get, referenced_ids(descriptor))
+            if isinstance(needed, _QUEUED_KINDS) and not temporary_schema_of(self.committed, needed)
+        }
 
     def _found(self) -> list[Descriptor]:
         """Return the committed objects that the statement has found by their ids or names."""
@@ -165,11 +186,18 @@ class DdlAttempt:
     def _is_current(self) -> bool:
         """Return whether all that the statement has looked up is still as it was."""
         lookups = self._all_lookups()
+        if self._lease.lookups is not None:
+            lookups = (lookups - self._only_read) | self._lease.lookups.running_keys(self._only_read)
         newest = self._lease.catalog
         is_changed = newest is not self.committed and not lookups.isdisjoint(
-            write_set(self.committed, newest)
+            changed_keys(self.committed, newest)
         )
         return not is_changed and self._lease.may_use(lookups)
+
+    def may_have_caused(self, error: Exception) -> bool:
+        """Return whether an error is a deadlock that may end if the statement lets go of its descriptors."""
+        is_deadlock = isinstance(error, SqlError) and error.code == SqlState.DEADLOCK_DETECTED
+        return is_deadlock and bool(self.descriptor_locks) and self._is_shutting_out
 
     def is_final(self, error: Exception) -> bool:
         """Return whether an error is for the client, because it cannot stem from an outdated catalog."""
@@ -205,13 +233,16 @@ async def run_in_turn(
     is_in_nobodys_way = use.lease.is_unused() and not transactions.context.locks.held()
     with _running_ddl(use.lease), transactions.subtransaction(block) as savepoint:
         has_waited = False
+        may_give_way = True
         while True:
             attempt = DdlAttempt(block, is_tentative=True, is_ddl=is_ddl)
             try:
                 outcome = await work(attempt)
                 break
-            except (_StartAgainError, SqlError, FeatureNotSupportedError) as error:
-                if attempt.is_final(error):
+            except (StartAgainError, SqlError, FeatureNotSupportedError) as error:
+                if may_give_way and attempt.may_have_caused(error):
+                    may_give_way = is_in_nobodys_way and not use.schema_locks().keys
+                elif attempt.is_final(error):
                     if has_waited and not attempt.descriptor_locks:
                         await _undo(transactions, block, savepoint)
                     raise
@@ -222,7 +253,7 @@ async def run_in_turn(
             await _wait_for_turn(block, attempt, is_in_nobodys_way=is_in_nobodys_way)
             has_waited = bool(attempt.descriptor_locks)
         if attempt.descriptor_locks:
-            txn.waits.changes_schema |= is_ddl
+            txn.waits.changes_schema |= is_ddl and Lock.EXCLUSIVE in attempt.descriptor_locks.values()
         elif has_waited and is_ddl and not txn.has_writes:  # IF NOT EXISTS has skipped the statement.
             await txn.release_unused_locks(savepoint.locks)
     return outcome
@@ -256,4 +287,5 @@ async def _wait_for_turn(block: Block, attempt: DdlAttempt, *, is_in_nobodys_way
             await use.schema_locks().queue_on_descriptors(attempt.descriptor_locks, use.lock_wait_us)
     finally:
         waits.grace_us = grace_us
+    await use.catch_up()
     await use.newest_catalog()

@@ -177,7 +177,9 @@ def _bring_forward(drawn: list[tuple[int, int]], at: int, sequence_id: int) -> N
 
 
 def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:
-    found = by_oid(context, oid)
+    running = context.info.running
+    restarted = None if running is None else running.catalog_use.restarted_sequence(oid)
+    found = restarted or by_oid(context, oid)
     if not isinstance(found, SequenceDesc):
         name = getattr(found, "name", None)
         if name is None:
@@ -212,7 +214,8 @@ def _nextval(context: CatalogContext, oid: int) -> int:
 
 def _currval(context: CatalogContext, oid: int) -> int:
     sequence = _sequence(context, oid)
-    value = _state(context).current.get(sequence.id)
+    current = _state(context).current
+    value = current.get(sequence.id, current.get(oid))
     if value is None:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,

@@ -39,7 +39,7 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
-from txndb.sql.session.blocks.schema_locks import SchemaLocks
+from txndb.sql.session.blocks.schema_locks import SchemaLocks, StartAgainError
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import ReadView, Snapshot, Span, Txn
@@ -67,6 +67,7 @@ class CatalogUse:
 
     __slots__ = (
         "_obstacle",
+        "_removed_sequences",
         "_savepoints",
         "_services",
         "_state",
@@ -119,6 +120,8 @@ class CatalogUse:
         """The memory of the descriptors that the transaction's DDL has made."""
         self.uses_sequences = False
         """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
+        self._removed_sequences: dict[int, SequenceDesc] | None = None
+        """The sequences whose ids have gone while the transaction ran. A running plan may still have such an id."""
         self.lock_wait_us = 0
         self.yield_after_us = 0
         self.locks: SchemaLocks | None = None
@@ -283,6 +286,10 @@ class CatalogUse:
         before = self.base
         self.base = catalog
         assert before is not None and self.catalog is not None
+        for was, now in catalog.changes_since(before) if lease.lookups is not None else ():
+            if isinstance(was, SequenceDesc) and now is None:
+                self._removed_sequences = self._removed_sequences or {}
+                self._removed_sequences[was.id] = was
         for mark in self._savepoints:
             if mark.catalog is not None:
                 mark.catalog = mark.catalog.rebased(before, catalog)
@@ -472,6 +479,13 @@ class CatalogUse:
 
     # --- sequences
 
+    def restarted_sequence(self, old_id: int) -> Descriptor | None:
+        """Return the sequence that another transaction's RESTART has put in the place of the one with this id."""
+        if self._removed_sequences is None or (old := self._removed_sequences.get(old_id)) is None:
+            return None
+        assert self.catalog is not None
+        return self.catalog.tracking(None).relation(old.database_id, old.name, old.schema_id)
+
     def may_draw(self, sequence: SequenceDesc) -> bool:
         """Return whether nextval or setval may use a sequence at once. Otherwise call `wait_for_sequence`."""
         self.uses_sequences = True
@@ -479,6 +493,9 @@ class CatalogUse:
         if lease is None or not lease.no_wound:
             return True
         if lease.runs_ddl:
+            self._obstacle = self._services.leases.obstacle(lease, counter_keys(sequence.id), may_write=False)
+            if self._obstacle is not None:
+                raise StartAgainError
             lease.noted |= counter_keys(sequence.id)
             return True
         assert self.catalog is not None
@@ -559,14 +576,17 @@ class CatalogUse:
 
     # --- the transaction's own DDL
 
-    def set_catalog(self, catalog: Catalog) -> None:
-        """Install the catalog that the transaction's own DDL produced."""
+    def set_catalog(self, catalog: Catalog, *, has_settled: bool = False) -> None:
+        """Install the catalog that the transaction's own DDL produced.
+
+        All of the statement's look-ups are kept, unless it `has_settled` which ones it needs.
+        """
         if self.txn is None:
             raise InternalError("DDL changed the catalog of a read-only transaction")
         self.catalog = catalog
         self.own_ddl = True
         if self.lease is not None and self.lease.lookups is not None:
-            self.lease.lookups.has_defined = True
+            self.lease.lookups.has_defined |= not has_settled
         self.mark_newer_facts()
 
     def must_lock_reads(self, plan: Plan) -> bool:

@@ -17,12 +17,16 @@ from txndb.sql.catalog.leases import CatalogLease, Wait
 from txndb.sql.catalog.readset import writers_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_key
-from txndb.sql.catalog.temporary import temporary_schema_of, without_temporary_changes
+from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.catalog.uses import NO_KEYS, Keys, keys_against_writers
 from txndb.sql.executor.executable import Executable
 from txndb.sql.session.blocks.migrations import altered_tables_read
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Lock, Txn
+
+
+class StartAgainError(Exception):
+    """A DDL statement has to wait, for which it must first be undone (`session.ddl_attempts`)."""
 
 
 class SchemaLocks:
@@ -35,6 +39,9 @@ class SchemaLocks:
         """The keys of the metadata lock. They include those that it has given up waiting for."""
         self._queued_references: frozenset[int] = frozenset()
         """The ids of the reference tables whose descriptors it has locked."""
+        self._compared: tuple[Catalog, Catalog] | None = None
+        """The committed and the own catalog for whose differences `_keys_of_changes` was last brought up to date."""
+        self._keys_of_changes = NO_KEYS
 
     def missing_keys(
         self, committed: Catalog, own: Catalog, relation_ids: Iterable[int] = (), *, rewrites: bool = False
@@ -53,8 +60,24 @@ class SchemaLocks:
         if not (shared or self.keys):
             return NO_KEYS
         replaced = [table for table in shared if rewrites and isinstance(table, TableDesc)]
-        keys = keys_against_writers(committed, without_temporary_changes(committed, own), replaced)
+        self._note_changes(committed, own)
+        keys = self._keys_of_changes | keys_against_writers((), own, replaced)
         return keys.union(writers_of(relation.id) for relation in shared) - self.keys
+
+    def _note_changes(self, committed: Catalog, own: Catalog) -> None:
+        """Add the keys of the objects that have changed since the last call."""
+        earlier = committed
+        if self._compared is not None and self._compared[0] is committed:
+            earlier = self._compared[1]
+        self._compared = committed, own
+        changes = []
+        for object_id in own.descriptors.differing_keys(earlier.descriptors):
+            was, now = committed.descriptors.get(object_id), own.descriptors.get(object_id)
+            if (was and not temporary_schema_of(committed, was)) or (
+                now and not temporary_schema_of(own, now)
+            ):
+                changes.append((was, now))
+        self._keys_of_changes = (self._keys_of_changes | keys_against_writers(changes, own)) - self.keys
 
     def needed_by(self, executable: Executable, committed: Catalog, own: Catalog) -> Wait | None:
         """Return the wait for the locks that a plan still needs, if any.
@@ -129,7 +152,15 @@ class SchemaLocks:
     def rollback_to(self, keys: Keys) -> None:
         """Return to a savepoint's metadata lock, if the savepoint releases the row locks behind it too."""
         self._queued_references = frozenset()
-        if keys != self.keys and self._txn.waits.releases_reads:
+        self._compared = None
+        self._keys_of_changes = NO_KEYS
+        if self._txn.waits.releases_reads:
+            self.reduce(keys)
+
+    def reduce(self, keys: Keys) -> None:
+        """Release all keys of the metadata lock but these."""
+        if keys != self.keys:
+            self._compared = None
             self.keys = keys
             self._services.leases.unlock_metadata(self._txn, keys)
 
