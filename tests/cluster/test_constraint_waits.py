@@ -164,7 +164,9 @@ def test_child_with_a_period_does_not_block_new_parents():
 def test_uncommitted_foreign_key_with_a_period_keeps_its_parents():
     world = world_with(TEMPORAL, book("[1,5)"))
     one = Client(world, 1, "BEGIN", VISIT, "INSERT INTO visit VALUES (1, '[2,3)')")
-    assert outcome_behind(one, Client(world, 2), "DELETE FROM stay", "ROLLBACK") == OK
+    other = Client(world, 2)
+    assert other.send("DELETE FROM stay") == WAITS
+    assert (one.send("COMMIT", within_s=5), other.outcome(5)) == (OK, "23503")
 
 
 def test_pipeline_of_do_nothing_keeps_only_the_locks_of_its_new_rows():

@@ -134,7 +134,7 @@ class AnnouncedLocks:
         """
         for user, attempt, _ in self._blockers(lock):
             waiter = self.waiters.get(user)
-            is_repeated = attempt.waits.is_repeated and user.attempt in lock.announcement.deadlocked
+            is_repeated = attempt.waits.is_repeated and attempt.meta.attempt in lock.announcement.deadlocked
             if is_repeated or (user.lookups is None and waiter and self._waits_for_grant(waiter, lock)):
                 attempt.on_wound(reasons.SCHEMA_CHANGED)
 
@@ -215,8 +215,8 @@ class AnnouncedLocks:
                     writes=any(map(is_writers_key, keys)),
                 )
         for owner, lock in self.locks.items():
-            for user, _, is_avoidable in self._blockers(lock):
-                yield MetadataWait(owner, user.attempt, is_avoidable, is_request=True)
+            for _, attempt, is_avoidable in self._blockers(lock):
+                yield MetadataWait(owner, attempt.meta.attempt, is_avoidable, is_request=True)
 
     # -- statements ----------------------------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ from txndb.sql.catalog.activity import (
     StatementReport,
 )
 from txndb.sql.catalog.columnar import ColumnarCopies
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, IndexDesc, SequenceDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, Descriptor, IndexDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.open_objects import OpenObjects
 from txndb.sql.catalog.planner_settings import PlannerSettings
@@ -151,6 +151,7 @@ class LeasedCatalog(Protocol):
     base: Catalog | None
     lease: CatalogLease | None
 
+    def restarted_sequence(self, old_id: int) -> Descriptor | None: ...
     def may_draw(self, sequence: SequenceDesc) -> bool: ...
     async def wait_for_sequence(self, sequence: SequenceDesc) -> SequenceDesc: ...
 
