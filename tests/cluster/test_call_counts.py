@@ -44,7 +44,7 @@ RECORDED_CALLS = {
     ("insert", OTHER_NODE): 900,
     ("update", OTHER_NODE): 811,
     ("scan", OTHER_NODE): 491,
-    ("order", LEASEHOLDER): 1169,
+    ("order", LEASEHOLDER): 1253,
     ("order", OTHER_NODE): 1641,
     ("transfer", OTHER_NODE): 2527,
 }

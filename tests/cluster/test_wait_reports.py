@@ -72,7 +72,7 @@ def test_statement_gets_one_notice_after_a_second_of_waiting_for_an_idle_transac
 
 
 @pytest.mark.parametrize("statement", ["ALTER TABLE t ADD w INT", "CREATE INDEX ON t (v)", "BEGIN; LOCK t"])
-@pytest.mark.parametrize("last", ["SELECT", "SELECT pg_sleep(5)"])
+@pytest.mark.parametrize("last", ["SELECT", "SELECT pg_sleep(9)"])
 def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(statement: str, last: str) -> None:
     world = leased()
     holder = world.connect(2)
@@ -83,6 +83,8 @@ def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(stateme
         world.start(migration.execute(sql))
         world.wait(0.1)
     world.wait(3)
+    assert bool(notices) == (last == "SELECT")
+    world.wait(4)
     assert [notice.message.partition(",")[0] for notice in notices] == [f"waiting for process {pid}"]
 
 

@@ -1,5 +1,5 @@
 """Tells the client of a statement that has waited a second which idle transaction it is waiting for. A migration is
-told of a busy one too.
+told of a busy one too, but later.
 
 Statements have no timer for this. Once a second, the node looks for sessions with an unanswered lock request, and
 watches only those. Other nodes are asked only about a statement that is a second old and makes no progress.
@@ -17,6 +17,8 @@ from txndb.sql.session.api import Notice
 from txndb.sql.session.shared.registry import PendingWait, RegisteredSession, Sessions
 
 NOTICE_AFTER_US: Final = 1_000_000
+BUSY_NOTICE_AFTER_US: Final = 5_000_000
+"""A shorter wait for a busy transaction is ordinary, and needs no action."""
 IDLE_US_MIN: Final = 500_000
 """A transaction that has paused for less than this is merely between two statements."""
 POLL_S: Final = 0.1
@@ -58,7 +60,9 @@ def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
     idle_blockers = _idle_blockers(survey, now_us)
     for session, wait in stuck.items():
         blocker = idle_blockers.get(session.process_id)
-        notice = _notice_for_migration(wait.attempt, survey) if blocker is None else _notice_about(blocker)
+        notice = None if blocker is None else _notice_about(blocker)
+        if notice is None and now_us - wait.statement_us >= BUSY_NOTICE_AFTER_US:
+            notice = _notice_for_migration(wait.attempt, survey)
         if notice is not None and session.unexplained_wait() == wait:
             session.explain_wait(notice)
 
