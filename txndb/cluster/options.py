@@ -86,3 +86,5 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """The placement settings that apply until an operator changes them."""
     publishers: tuple[tuple[str, int], ...] | None = None
     """The hosts and ports to which subscriptions may connect. None allows all."""
+    connection_wait_us: int = 0
+    """How long the node's process waits for its clients when it stops. Decommissioning allows for this (rule Y9)."""

@@ -16,6 +16,7 @@ import click
 from txndb.server.lazygroup import Commands, LazyGroup
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)
+CONNECTION_WAIT_S_MAX: Final = 86_400
 COMMANDS: Final[Commands] = {
     "start": ("txndb.server.cli", "start", "Start a node."),
     "demo": (
@@ -42,6 +43,12 @@ def require_node_platform() -> None:
         check_nodes_can_run()
     except StoreError as error:
         fail(f"{error.message}. {error.hint}", 1)
+
+
+def _check_connection_wait(_context: click.Context, _option: click.Parameter, seconds: float) -> float:
+    if not 0 <= seconds <= CONNECTION_WAIT_S_MAX:  # Click's own range would accept "nan".
+        raise click.BadParameter(f"{seconds:g} is not between 0 and {CONNECTION_WAIT_S_MAX}.")
+    return seconds
 
 
 @click.command()
@@ -116,6 +123,14 @@ def require_node_platform() -> None:
     help="Write the node's addresses to this file as JSON when it is ready.",
 )
 @click.option(
+    "--connection-wait-seconds",
+    default=0.0,
+    show_default=True,
+    callback=_check_connection_wait,
+    metavar="SECS",
+    help="How long a shutdown first keeps serving, until clients have closed their connections.",
+)
+@click.option(
     "--drain-seconds",
     default=10.0,
     show_default=True,
@@ -160,6 +175,7 @@ def start(
     join: str,
     locality: str,
     store: str,
+    connection_wait_seconds: float,
     drain_seconds: float,
     limits: tuple[str, ...],
     settings: tuple[str, ...],
@@ -194,6 +210,7 @@ def start(
             join=configs.parse_join(join),
             locality=configs.parse_locality(locality),
             store=store,
+            connection_wait_s=connection_wait_seconds,
             drain_timeout_s=drain_seconds,
             limits=configs.parse_limits(limits),
             settings=configs.parse_settings(settings),

@@ -84,6 +84,8 @@ class ServerConfig:
     """The hosts and ports to which subscriptions may connect. None allows all."""
     advertise_sql: str | None = None
     """The host, or the host and port, at which clients reach this node, if that is not `sql`."""
+    connection_wait_s: float = 0.0
+    """How long a stopping node waits for clients to close their connections, before it drains them (rule Y9)."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".

@@ -8,7 +8,8 @@ Start-up runs in this order, and `stop` undoes the steps in reverse:
 3. `Node.open` recovers log and engine. `Node.start` bootstraps or joins, and returns when the node can serve.
 4. SQL listens, and HTTP serves its pages. The ready line is printed and the ready file is written.
 On SIGTERM or SIGINT, health checks start to fail, SQL refuses new clients and lets transactions end, the node transfers
-its leases, peers and workers close, and the lock is released. A second signal ends the process at once.
+its leases, peers and workers close, and the lock is released. A second signal ends the process at once. With
+--connection-wait-seconds, the node first transfers its leases and waits for its clients to disconnect (rule Y9).
 
 The exit code is 0 after a graceful stop, 1 if the node could not start (one line says why), 3 after a fatal error (a
 failed sync, corruption), and 130 after a second signal. For low latency, the objects created at start-up are frozen,
@@ -113,6 +114,7 @@ class Parent(Protocol):
 
     def on_listening(self, rpc: str) -> None: ...
     def pass_clients_to(self, pg: PgServer) -> None: ...
+    def on_waiting_for_clients(self) -> None: ...
     def on_stopping(self, *, is_decommissioned: bool) -> None: ...
     async def wait_for_siblings(self) -> None:
         """Wait until the other processes of this machine that are also shutting down no longer need this node's
@@ -252,6 +254,8 @@ class NodeProcess:
         transactions or lease transfers.
         """
         self.serving = False
+        if drain and self.config.connection_wait_s:
+            await self._wait_for_clients()
         if self._parent is not None and self._node is not None:
             self._parent.on_stopping(is_decommissioned=self._node.retired.is_set())
         if self._advice is not None:
@@ -281,6 +285,20 @@ class NodeProcess:
             self._data.close()
         self._pg = self._node = self._http = self._transport = self._environment = self._data = None
 
+    async def _wait_for_clients(self) -> None:
+        """Keep serving without range leases, while pools replace their connections to this node (rule Y9)."""
+        if self._node is None or self._pg is None or self._transport is None:
+            return
+        wait_s = self.config.connection_wait_s
+        stderr_event(
+            f"waiting up to {wait_s:g} s for connections to close (open: {self._pg.connection_count})"
+        )
+        if self._parent is not None:
+            self._parent.on_waiting_for_clients()
+        await self._transport.set_serving(False)
+        await asyncio.gather(self._node.shed_leases(), self._pg.wait_for_clients(wait_s))
+        stderr_event(f"the wait for connections has ended (still open: {self._pg.connection_count})")
+
     async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions, RaftOptions
@@ -295,6 +313,7 @@ class NodeProcess:
             raft=RaftOptions.for_store(has_disk=self._data is not None),
             settings=dict(config.settings),
             publishers=config.publishers,
+            connection_wait_us=round(config.connection_wait_s * 1e6),
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
         node = await Node.open(environment, options)

@@ -9,6 +9,8 @@ Invariants:
 2. A worker that exits is restarted, unless it was decommissioned or had a fatal error such as a disk failure. If it
    exits before all workers have first become ready, the whole start fails with that worker's error.
 3. During shutdown, each worker keeps serving its ranges until the clients of all workers have disconnected.
+4. The SQL address stays open while a worker waits for its clients (rule Y9). Such a worker gets a new connection only
+   if no other is ready.
 """
 
 from __future__ import annotations
@@ -67,6 +69,7 @@ class Worker:
         self.rpc = self.failure = ""
         self.ready: ReadyInfo | None = None
         self.is_decommissioned = self.has_failed = self.is_drained = False
+        self.is_waiting = False
         self._process: asyncio.subprocess.Process | None = None
         self._channel: socket.socket | None = None
 
@@ -97,6 +100,7 @@ class Worker:
             async for line in process.stdout:
                 self._on_status(msgspec.json.decode(line, type=Status))
             self.ready = None
+            self.is_waiting = False
             self.is_drained = True
             stopping.cancel()
             self._on_change()
@@ -105,16 +109,15 @@ class Worker:
     def _on_status(self, status: Status) -> None:
         self.rpc = status.rpc or self.rpc
         self.ready = status.ready
+        self.is_waiting = status.is_waiting
         self.failure = status.failure
         self.is_decommissioned |= status.is_decommissioned
         self.is_drained |= status.is_drained
         self._on_change()
 
     def take(self, descriptor: int, kind: bytes) -> bool:
-        """Send a client's socket descriptor to the worker process. Return False if the worker is not ready or the send
-        fails.
-        """
-        if self.ready is not None and self._channel is not None:
+        """Send a client's socket descriptor to the worker process. Return False if the send fails."""
+        if self._channel is not None:
             with suppress(OSError):
                 return socket.send_fds(self._channel, [kind], [descriptor]) > 0
         return False
@@ -158,6 +161,11 @@ class Supervisor:
         try:
             await self._start(announce)
             await stopping
+            while self._config.connection_wait_s and any(
+                worker.ready or worker.is_waiting for worker in self._workers
+            ):
+                self._changed.clear()
+                await self._changed.wait()
         finally:
             self._stop.set()
             if self._listener is not None:
@@ -222,9 +230,11 @@ class Supervisor:
         for worker in self._workers:
             if worker.ready is not None and worker.ready.node == node and worker.take(descriptor, kind):
                 return
+        is_any_ready = any(worker.ready for worker in self._workers)
         for _ in self._workers:
             self._turn.rotate(-1)
-            if self._turn[-1].take(descriptor, kind):
+            worker = self._turn[-1]
+            if (worker.ready if is_any_ready else worker.is_waiting) and worker.take(descriptor, kind):
                 return
 
     async def _until(self, is_done: Callable[[], bool]) -> bool:

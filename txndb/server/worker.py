@@ -37,6 +37,8 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
     listening.
     """
     ready: ReadyInfo | None = None
+    is_waiting: bool = False
+    """Whether the worker is about to stop and waits for its clients to disconnect (rule Y9)."""
     is_stopping: bool = False
     is_drained: bool = False
     """Whether the worker's clients have disconnected. It serves its ranges until the supervisor closes the socket."""
@@ -60,6 +62,9 @@ class SupervisorLink:
 
     def on_listening(self, rpc: str) -> None:
         tell(Status(rpc=rpc))
+
+    def on_waiting_for_clients(self) -> None:
+        tell(Status(is_waiting=True))
 
     def on_stopping(self, *, is_decommissioned: bool) -> None:
         tell(Status(is_stopping=True, is_decommissioned=is_decommissioned))

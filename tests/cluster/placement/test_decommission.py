@@ -1,8 +1,12 @@
 """Draining and decommissioning nodes (rule G12)."""
 
+import asyncio
+
 import pytest
+from msgspec.structs import replace
 
 from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster.policy import DecommissionStage
 
 
 def members(world):
@@ -88,3 +92,25 @@ def test_new_node_can_replace_a_decommissioning_node_before_its_first_status_rep
         world.join(4)
         world.sql("ALTER NODE 3 DECOMMISSION")
     world.until(lambda: members(world) == [[1, 2, 4]] * 3)
+
+
+def test_Y9_node_that_waits_for_clients_serves_without_range_leases():
+    world = PlaceWorld(3, 5)
+    world.hosts[0].core.begin(world.node(1).shed_leases)
+    world.until(lambda: world.leases()[0] == 0, 3)
+    world.wait(15)
+    world.at(1, "UPDATE t SET v = 'served' WHERE k = 1")
+    assert world.leases()[0] == 0
+
+
+def test_Y9_decommissioning_adds_the_wait_for_clients_to_its_limit():
+    world = PlaceWorld(4)
+    node = world.node(4)
+    node.options = replace(node.options, connection_wait_us=15_000_000)
+    node.retired = asyncio.Event()  # The simulated process waits for the old event, and so never stops.
+    world.sql("ALTER NODE 4 DECOMMISSION")
+    world.until(node.retired.is_set)
+    world.run(asyncio.sleep(72), bound_s=73)
+    assert world.node(1).policy.stage(4) is DecommissionStage.STOPPING
+    world.at(4, "CREATE TABLE served (a int)")
+    world.until(lambda: 4 not in world.node(1).membership.members, 20)

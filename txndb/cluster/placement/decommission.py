@@ -22,10 +22,14 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId
 from txndb.ranges.descriptor import node_of
+from txndb.releases.versions import Since
 from txndb.sql.catalog.store import descriptor_key
 
 STOPPING_US: Final = 60_000_000
-"""How long a decommissioned node gets to stop by itself. After that, the other nodes ignore its messages anyway."""
+"""How long a decommissioned node gets to stop by itself, in addition to its wait for clients (rule Y9). After that,
+the other nodes ignore its messages anyway.
+"""
+_CONNECTION_WAIT: Final = "connection wait"
 
 
 class Decommissioner:
@@ -37,6 +41,8 @@ class Decommissioner:
         self._store_pool = store_pool
         self._is_advancing = False
         self._stopping_since_us: dict[NodeId, int] = {}
+        self._connection_waits_us: dict[NodeId, int] = {}
+        node.member_calls.answer(_CONNECTION_WAIT, bool, self._on_connection_wait)
 
     # -- operator commands ---------------------------------------------------------------------------------
 
@@ -164,11 +170,7 @@ class Decommissioner:
         node = self._node
         views = self._store_pool.views().values()
         if stage is DecommissionStage.STOPPING:
-            now_us = node.env.time.monotonic_us()
-            return (
-                not self._store_pool.is_live(node_id)
-                or now_us - self._stopping_since_us.setdefault(node_id, now_us) > STOPPING_US
-            )
+            return not self._store_pool.is_live(node_id) or await self._is_stop_overdue(node_id)
         if stage is DecommissionStage.REFUSED:
             return all(self._has_current_policy(view.node) for view in views if not view.dead)
         if not all(self._has_current_policy(view.node) for view in views if view.live):
@@ -179,6 +181,21 @@ class Decommissioner:
             for descriptor in ranges
             for replica_id in descriptor.config.members
         )
+
+    async def _is_stop_overdue(self, node_id: NodeId) -> bool:
+        node = self._node
+        now_us = node.env.time.monotonic_us()
+        stopping_us = now_us - self._stopping_since_us.setdefault(node_id, now_us)
+        # Most nodes have stopped by half of the limit, and the other half leaves time to repeat a lost call.
+        should_ask = stopping_us > STOPPING_US // 2 and node_id not in self._connection_waits_us
+        if should_ask and node.version_in_use >= Since.PLANNED_STOPS:
+            wait_us = await node.member_calls.ask(node_id, _CONNECTION_WAIT, True, int)
+            if wait_us is not None:
+                self._connection_waits_us[node_id] = wait_us
+        return stopping_us > STOPPING_US + self._connection_waits_us.get(node_id, 0)
+
+    async def _on_connection_wait(self, _: bool) -> int:
+        return self._node.options.connection_wait_us
 
     def _has_current_policy(self, member: NodeId) -> bool:
         report = self._store_pool.reports.get(member)

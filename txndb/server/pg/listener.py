@@ -9,6 +9,7 @@ Invariants:
 2. The `authenticator` checks logins. Without one, loopback clients are trusted, or all clients with `trust_remote`.
 3. After `drain`, no client is admitted. Each connection ends with 57P01 as soon as it is outside a transaction, or at
    the latest after the timeout.
+4. `wait_for_clients` ends no connection, and the server still accepts cancel requests during it (rule Y9).
 
 Without `certificates`, a client's request for TLS is declined.
 """
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
     from txndb.server.access.certificates import Certificates
 
 BACKLOG: Final = 1024
+BALANCER_NOTICE_S: Final = 5.0
+"""The time that load balancers get to notice a failing health check, before a stopping node refuses logins."""
 DEFAULT_LIMITS: Final = NodeLimits()
 
 
@@ -147,6 +150,14 @@ class PgServer:
         """Handle a CancelRequest, to which no response is sent."""
         if not self.cancel(process_id, secret) and self.cancel_elsewhere is not None:
             await self.cancel_elsewhere(process_id, secret)
+
+    async def wait_for_clients(self, timeout_s: float) -> None:
+        """Serve until all sessions have ended, for at most `timeout_s`. Refuse logins after `BALANCER_NOTICE_S`."""
+        notice_s = min(timeout_s, BALANCER_NOTICE_S)
+        await asyncio.sleep(notice_s)
+        self.draining = True
+        if sessions := [task for task, connection in self._tasks.items() if connection.process_id]:
+            await asyncio.wait(sessions, timeout=timeout_s - notice_s)
 
     async def drain(self, timeout: float) -> None:
         """Stop listening, give open transactions `timeout` seconds to finish, and end every connection with 57P01.
