@@ -6,6 +6,7 @@ application executes BEGIN.
 
 Invariants:
 1. If the connection is lost while a statement is in flight, the statement fails (SQLSTATE 08006) and is never resent.
+   The only exception is a stopping node's promise that it has not run the statement (`SAFE_TO_RESEND`, rule Y9).
 2. Between transactions, the session checks before sending whether the server has closed the connection. If so, it
    connects to the next host, unless `reconnects` is off. Inside a transaction, a lost connection is an error, and so is
    every statement until `rollback`. So the rest of a transaction never runs without its earlier statements.
@@ -37,7 +38,7 @@ from txndb.client.waiting import Waiter
 from txndb.client.wire import NextChunk, RawResult, Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import frontend
-from txndb.pgwire.backend import NotificationResponse
+from txndb.pgwire.backend import SAFE_TO_RESEND, NotificationResponse
 from txndb.text.lexical import code_start, without_comments
 
 BATCH_ROWS: Final = 256
@@ -93,6 +94,13 @@ def read_arguments(
     if parsed.embedded:  # A new embedded database takes its versions from the mode.
         parsed = msgspec.structs.replace(parsed, settings=tuple(settings.items()))
     return parsed, ConnectOptions(paramstyle, autocommit, settings)
+
+
+class CopyOut(msgspec.Struct):
+    """A COPY … TO STDOUT that has been sent: its text, and the connection's handle for it."""
+
+    sql: str
+    handle: object
 
 
 class ProtocolSession:
@@ -270,6 +278,23 @@ class ProtocolSession:
             if wire.closed:
                 self.lost = inside
 
+    def _absorb_if_not_run(self, error: DatabaseError) -> bool:
+        """Return whether a failed request may be sent again on a new connection. If so, no transaction was lost."""
+        if not self.reconnects or error.fields.get("R") != SAFE_TO_RESEND:
+            return False
+        self.lost = False
+        return True
+
+    async def _roundtrip_on_any_node(self, request: bytes, extra: int) -> list[RawResult]:
+        """Like `_roundtrip`, but go on to another node if this one stops first. `request` must name no statement."""
+        while True:
+            try:
+                return await self._roundtrip(self.wire, request, extra)
+            except errors.OperationalError as error:
+                if not self._absorb_if_not_run(error):
+                    raise
+            await self._ready_wire()
+
     def _begin(self, wire: Wire) -> tuple[bytes, int]:
         """Return the BEGIN message to send before the next statement, and the number of ReadyForQuery messages that it
         causes. Return (b"", 0) if autocommit is on or a transaction is already open.
@@ -304,7 +329,7 @@ class ProtocolSession:
 
     async def _learn_types(self, oids: list[int]) -> None:
         async def ask(sql: str) -> RawResult:
-            return (await self._roundtrip(self.wire, frontend.query(sql), 0))[0]
+            return (await self._roundtrip_on_any_node(frontend.query(sql), 0))[0]
 
         try:
             await self.loaders.learn(oids, ask)
@@ -317,7 +342,7 @@ class ProtocolSession:
         wire = await self._ready_wire()
         begin, extra = self._begin(wire)
         if parameters is None:
-            return await self._roundtrip(wire, begin + frontend.query(sql), extra)
+            return await self._roundtrip_on_any_node(begin + frontend.query(sql), extra)
         text, values = place(sql, self._options.paramstyle, parameters)
         adapted = [adapt(value) for value in values]
         key = (text, tuple([oid for oid, _ in adapted]))
@@ -326,6 +351,8 @@ class ProtocolSession:
         try:
             return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
         except DatabaseError as error:
+            if self._absorb_if_not_run(error):
+                return await self._run(sql, parameters)
             stale = error.sqlstate in _STALE and bool(name) and not prefix
             if name and (stale or prefix):
                 self._statements.forget(key)
@@ -334,8 +361,7 @@ class ProtocolSession:
             # Invariant 4: the prepared statement is gone or stale on the server, and nothing ran.
             if wire.status != "I":
                 await self._roundtrip(wire, _ROLLBACK, 0)
-            name, prefix = self._statements.use(key)
-            return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+            return await self._run(sql, parameters)
 
     async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement once for each row of parameters, sending BATCH_ROWS rows per round trip. The statement is
@@ -358,15 +384,15 @@ class ProtocolSession:
                 if own and not answers:
                     begin = _BEGIN
                     extra = 1
-                answers += await self._roundtrip(wire, begin + b"".join(batch) + frontend.SYNC, extra)
-                begin, extra = self._begin(wire)
+                answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
+                begin, extra = self._begin(self.wire)
                 batch = []
             oids = tuple([oid for oid, _ in adapted])
             parse = frontend.parse("", text, oids) if not batch or oids != parsed else b""
             parsed = oids
             batch.append(parse + _bind("", adapted) + _RUN_MANY)
         if batch:
-            answers += await self._roundtrip(wire, begin + b"".join(batch) + frontend.SYNC, extra)
+            answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
         return answers
 
     async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
@@ -399,33 +425,63 @@ class ProtocolSession:
         text_bytes(sql)
         wire = await self._ready_wire()
         if not self.autocommit and wire.status == "I":
-            with self._track_loss(wire, True):
-                await wire.roundtrip(self._begin_message)
+            try:
+                with self._track_loss(wire, True):
+                    await wire.roundtrip(self._begin_message)
+            except errors.OperationalError as error:
+                if not self._absorb_if_not_run(error):
+                    raise
+                return await self._ready_for_copy(sql)
         return wire
 
     async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
         """Run COPY … FROM STDIN and return the command tag."""
         wire = await self._ready_for_copy(sql)
-        with self._track_loss(wire, wire.status != "I"):
-            return (await wire.copy_in(frontend.query(sql), next_chunk)).tag
+        has_taken_data = False
 
-    async def begin_copy_out(self, sql: str) -> object:
+        async def take_chunk() -> bytes | None:
+            nonlocal has_taken_data
+            has_taken_data = True
+            return await next_chunk()
+
+        try:
+            with self._track_loss(wire, wire.status != "I"):
+                return (await wire.copy_in(frontend.query(sql), take_chunk)).tag
+        except errors.OperationalError as error:
+            # After a COPY has failed, the node's promise covers only the rest of its data.
+            if has_taken_data or not self._absorb_if_not_run(error):
+                raise
+        return await self.copy_in(sql, next_chunk)
+
+    async def begin_copy_out(self, sql: str) -> CopyOut:
         """Start COPY … TO STDOUT. Return a handle for `read_copy_chunk` and for `end_copy_out`, which must follow."""
         wire = await self._ready_for_copy(sql)
-        with self._track_loss(wire, wire.status != "I"):
-            return await wire.begin_copy_out(frontend.query(sql))
+        try:
+            with self._track_loss(wire, wire.status != "I"):
+                return CopyOut(sql, await wire.begin_copy_out(frontend.query(sql)))
+        except errors.OperationalError as error:
+            if not self._absorb_if_not_run(error):
+                raise
+        return await self.begin_copy_out(sql)
 
-    async def read_copy_chunk(self, copy: object) -> bytes | None:
+    async def read_copy_chunk(self, copy: CopyOut) -> bytes | None:
         """Return the next chunk of a COPY's data, or None at the end."""
-        return await self.wire.read_copy_chunk(copy)
+        while True:
+            try:
+                return await self.wire.read_copy_chunk(copy.handle)
+            except errors.OperationalError as error:
+                if not self._absorb_if_not_run(error):
+                    raise
+            await self.wire.end_copy()
+            copy.handle = (await self.begin_copy_out(copy.sql)).handle
 
-    async def end_copy_out(self, copy: object) -> None:
+    async def end_copy_out(self, copy: CopyOut) -> None:
         """Cancel the COPY … TO STDOUT identified by `copy` if it is still being read.
 
         Otherwise do nothing, because garbage collection of an abandoned iterator may call this much later.
         """
         wire = self.wire
-        if wire.is_copying(copy):
+        if wire.is_copying(copy.handle):
             with self._track_loss(wire, wire.status != "I"):
                 await wire.end_copy()
 

@@ -107,6 +107,7 @@ class FakeSession:
         self.holdings = Holdings(MemoryBudget())
         self.notices = Notices(self.holdings)
         self.process_id = 0
+        self.has_state = True  # Its tables are private.
         self.inbox = Inbox(Notifications(None), None, self.holdings)
         self.options = options
         self.fail_sync: TxndbError | None = None

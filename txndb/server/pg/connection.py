@@ -265,8 +265,12 @@ class PgConnection:
             if session.inbox.waiting:
                 asyncio.get_running_loop().call_soon(self.stream.wake)
         if self._close_requested:
+            if self._termination is not None:
+                self._end_with(self._termination)
+            may_resend = session is not None and not (self._is_walsender or session.has_state)
             self._end_with(
-                self._termination or ShutdownError("terminating connection due to administrator command")
+                ShutdownError("terminating connection due to administrator command"),
+                routine=backend.SAFE_TO_RESEND if may_resend else "",
             )
 
     # The connection's task.
@@ -298,11 +302,11 @@ class PgConnection:
         except SessionTimeoutError as error:
             self._end_with(error)
 
-    def _end_with(self, error: TxndbError) -> NoReturn:
+    def _end_with(self, error: TxndbError, *, routine: str = "") -> NoReturn:
         """Send a FATAL error and end the connection."""
         if self._session is not None:
             self._session.transactions.note_error(error)
-        self._out.append(error_response(error, "FATAL"))
+        self._out.append(error_response(error, "FATAL", routine=routine))
         self.stream.flush()
         raise GoneError
 

@@ -99,7 +99,7 @@ _PREPARE_AGAIN: Final = "RevalidateCachedQuery"
 """Drivers recognize by this routine name that they must prepare a statement again."""
 
 
-def error_response(error: TxndbError, severity: str = "ERROR") -> bytes:
+def error_response(error: TxndbError, severity: str = "ERROR", *, routine: str = "") -> bytes:
     """Build an ErrorResponse with every field that the error has."""
     return backend.response(
         b"E",
@@ -117,7 +117,7 @@ def error_response(error: TxndbError, severity: str = "ERROR") -> bytes:
             ("c", error.column),
             ("d", error.datatype),
             ("n", error.constraint),
-            ("R", _PREPARE_AGAIN if error.message == PLAN_CHANGED else ""),
+            ("R", _PREPARE_AGAIN if error.message == PLAN_CHANGED else routine),
         ),
     )
 

@@ -141,6 +141,23 @@ class Session:
         return self.transactions.current is not None
 
     @property
+    def has_state(self) -> bool:
+        """Whether the session has something that a new session with the same login would lack.
+
+        Statements that a Parse message has prepared do not count, because a driver prepares them again. Nor do the
+        values for `currval`, which nearly every session has, and whose absence is reported by an error.
+        """
+        return bool(
+            self.in_transaction
+            or self.transactions.holds_locks()
+            or self.context.settings.values
+            or self.prepared.by_statement
+            or self.queries.cursors
+            or self.inbox.channels
+            or self.temporary.has_objects
+        )
+
+    @property
     def settings_version(self) -> int:
         """A number that changes whenever a setting does."""
         return self.context.settings_version

@@ -40,6 +40,11 @@ class TemporaryTables:
         self._charges: dict[int, Charge] = {}
         """The memory of each temporary object's descriptor, by id."""
 
+    @property
+    def has_objects(self) -> bool:
+        """Whether the session has committed a temporary object that still exists."""
+        return bool(self._charges)
+
     def after_ddl(self, block: Block) -> None:
         """Count the temporary objects that a committed transaction has made, and forget those that are gone."""
         catalog_use = block.catalog_use
