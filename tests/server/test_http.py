@@ -29,6 +29,9 @@ def test_http_endpoints_report_the_current_node_state() -> None:
         assert await fetch(port, "/healthz") == (200, "ok\n")
         serving[0] = False
         assert (await fetch(port, "/healthz"))[0] == 503
+        assert (await fetch(port, "/healthz?draining=404"))[0] == 404
+        source.has_quorum = lambda: False
+        assert (await fetch(port, "/healthz?draining=404"))[0] == 503
         code, metrics = await fetch(port, "/metrics")
         assert code == 200
         assert {"txndb_commits_total 5.0", "txndb_ranges 2.0"} <= set(metrics.splitlines())

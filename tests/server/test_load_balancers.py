@@ -6,6 +6,7 @@ Only their addresses, paths and system users are replaced.
 import os
 import random
 import shutil
+import signal
 import subprocess
 import tempfile
 import threading
@@ -174,6 +175,16 @@ def check_cancel_request(cluster, url):
         assert isinstance(statement.exception(), psycopg.errors.QueryCanceled)
 
 
+def check_frozen_node(cluster, url):
+    with closing(psycopg.connect(url, autocommit=True)) as connection:
+        (port,) = connection.execute("SELECT inet_server_port()").fetchone()
+        next(node for node in cluster.nodes if node.info.sql.endswith(f":{port}")).send_signal(signal.SIGSTOP)
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("SELECT pg_sleep(1)")
+    with psycopg.connect(url) as connection:
+        assert connection.execute("SELECT count(*) FROM accounts").fetchone() == (ACCOUNTS,)
+
+
 def is_ready(node):
     with urlopen(f"http://{node.info.http}/readyz") as response:
         return response.status == 200
@@ -226,3 +237,4 @@ def test_clients_of_both_balancers_log_in_cancel_and_survive_a_rolling_restart(c
         balances[target] += 1
     assert {key for (key,) in query(cluster, "SELECT id FROM transfers")} == set(transfers)
     assert dict(query(cluster, "SELECT id, balance FROM accounts")) == balances
+    check_frozen_node(cluster, haproxy)

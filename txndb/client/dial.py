@@ -1,7 +1,8 @@
 """Opens the driver's connections to one of the hosts in a URL.
 
 Hosts are tried in order. A connection keeps using its host until that host fails. When it then reconnects, the failed
-host is tried last.
+host is tried last. A host that a `Watchdog` has found frozen or cut off is tried last by all connections of the
+process, because a pool would otherwise wait there for each new connection.
 """
 
 from __future__ import annotations
@@ -9,9 +10,12 @@ from __future__ import annotations
 import random
 import socket
 import ssl
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, closing, suppress
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
+
+from msgspec.structs import replace
 
 from txndb.client.errors import Error, InterfaceError, OperationalError, from_fields, lost
 from txndb.client.passwords import Login
@@ -20,9 +24,11 @@ from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
 from txndb.client.variables import Protection
 from txndb.client.waiting import Waiter
+from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, Watchdog, read_answer
 from txndb.client.wire import Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform, silence
+from txndb.pgwire.ping import node_of_process, ping_message
 from txndb.pgwire.wanted_node import node_in_startup
 from txndb.text.connection_strings import meets_session_attrs
 from txndb.tls.tunnel import reason_of
@@ -32,6 +38,39 @@ _REFUSALS_PASSED: Final = frozenset(
     (SqlState.CANNOT_CONNECT_NOW, SqlState.ADMIN_SHUTDOWN, SqlState.TOO_MANY_CONNECTIONS)
 )
 """The SQLSTATEs of a host that is running but not accepting connections. After these errors, the next host is tried."""
+AVOID_S: Final = 30.0
+"""How long an address at which a connection has failed is avoided."""
+
+_avoided_until_s: Final[dict[tuple[str, int], float]] = {}
+
+
+def is_avoided(address: tuple[str, int]) -> bool:
+    """Return whether a connection of this process has recently found the host frozen or cut off."""
+    return time.monotonic() < _avoided_until_s.get(address, float("-inf"))
+
+
+class _PingedHost(NamedTuple):
+    """The host at `position` in a target, as a `Watchdog` uses it."""
+
+    target: Target
+    position: int
+    is_encrypted: bool
+    peer: tuple[str, int] | None = None
+    """The address of the session's node, because the host's name may stand for several."""
+
+    def ping(self, process_id: int) -> PingResult:
+        target = replace(
+            self.target,
+            hosts=(self.peer or self.target.hosts[self.position],),
+            names=(self.target.host_name(self.position),),
+            connect_timeout_s=PING_TIMEOUT_S,
+        )
+        with closing(_open_transport(0, target, self.is_encrypted, node_of_process(process_id))) as transport:
+            transport.sock.sendall(transport.sealed(ping_message(process_id)))
+            return read_answer(partial(transport.receive, ANSWER_BYTES))
+
+    def avoid(self) -> None:
+        _avoided_until_s[self.target.hosts[self.position]] = time.monotonic() + AVOID_S
 
 
 def more_telling(earlier: Error | None, later: Error) -> Error:
@@ -139,9 +178,12 @@ class Dialer(Protocol):
 class TcpDialer:
     """A `Dialer` that connects to the hosts of a URL, and moves on to the next host when one fails."""
 
-    def __init__(self, target: Target, *, skipped: int = 0) -> None:
-        """`skipped` is the number of hosts at the start of the URL that are tried last."""
+    def __init__(self, target: Target, *, skipped: int = 0, fallback: Target | None = None) -> None:
+        """`skipped` is the number of hosts at the start of the URL that are tried last. `fallback` has the hosts to
+        which the session would move, if those are not the target's.
+        """
         self._target = target
+        self._fallback = fallback or target
         self._first = random.randrange(len(target.hosts)) if target.shuffled else skipped
         self._opened = False
 
@@ -155,9 +197,9 @@ class TcpDialer:
         """Log in to the first host that answers. If none does, raise the most informative error."""
         hosts = self._target.hosts
         failure: Error | None = None
+        order = [(self._first + self._opened + offset) % len(hosts) for offset in range(len(hosts))]
         try:
-            for offset in range(len(hosts)):
-                index = (self._first + self._opened + offset) % len(hosts)
+            for index in sorted(order, key=lambda position: is_avoided(hosts[position])):
                 try:
                     wire = await self._open_host(index, settings, waiter)
                 except OSError as error:
@@ -225,7 +267,26 @@ class TcpDialer:
             wire.close()
             raise
         transport.sock.settimeout(None)
+        if "txndb" in wire.parameters.get(
+            "server_version", ""
+        ):  # PostgreSQL would log each ping as an error.
+            self._watch(wire, index, transport)
         return wire
+
+    def _watch(self, wire: Wire, index: int, transport: Transport) -> None:
+        """Give a connection a watchdog, if it has another host to go to."""
+        address = self._target.hosts[index]
+        is_encrypted = transport.tunnel is not None
+        others = [
+            _PingedHost(self._fallback, position, is_encrypted)
+            for position, other in enumerate(self._fallback.hosts)
+            if other != address
+        ]
+        if others:
+            with suppress(OSError):  # The connection has broken already, which its first use will find.
+                peer = None if address[0].startswith("/") else transport.sock.getpeername()[:2]
+                own = _PingedHost(self._target, index, is_encrypted, peer)
+                wire.watch(Watchdog(own, others, _PingedHost.ping, _PingedHost.avoid))
 
     def share(self, database: str = "", user: str = "") -> TcpDialer:
         """Return a dialer for another connection to the same cluster."""

@@ -21,10 +21,10 @@ import msgspec
 from txndb.client.connection import Connection
 from txndb.client.cursor import Cursor
 from txndb.client.dataframes import has_fitted_decimals
-from txndb.client.dial import Dialer, TcpDialer
+from txndb.client.dial import AVOID_S, Dialer, TcpDialer
 from txndb.client.errors import Error
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession
-from txndb.client.routing import AVOID_S, dialer_for, host_and_port, open_advertised
+from txndb.client.routing import dialer_for, host_and_port, open_advertised
 from txndb.client.target import Target
 from txndb.client.waiting import BlockingWaiter, Waiter, finish
 from txndb.client.wire import Wire

@@ -258,6 +258,8 @@ class ProtocolSession:
             raise errors.lost("the connection was lost and the transaction with it; roll back first")
         wire = self.wire
         wire.must_be_free()
+        if wire.is_suspect and wire.status == "I" and not wire.closed:
+            await wire.leave_if_unavailable()
         if (wire.status == "I" or wire.closed) and not wire.alive():
             if not self.reconnects:
                 raise errors.lost("the server closed the connection")

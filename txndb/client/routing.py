@@ -20,7 +20,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from txndb.client.dial import Dialer, TcpDialer
+from txndb.client.dial import AVOID_S, Dialer, TcpDialer, is_avoided
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import Error, OperationalError, ProgrammingError
 from txndb.client.target import Route, Target
@@ -32,8 +32,6 @@ from txndb.pgwire import frontend
 from txndb.pgwire.wanted_node import CLUSTER_ID_PARAMETER, NODE_SETTING
 
 FRESH_S: Final = 5.0
-AVOID_S: Final = 30.0
-"""How long an address at which a connection has failed is not tried again."""
 CONNECT_TIMEOUT_S: Final = 2.0
 TABLES_MAX: Final = 256
 _LEASEHOLDERS: Final = (
@@ -126,7 +124,9 @@ async def open_advertised(
     target: Target, address: tuple[str, int], cluster_id: str, settings: dict[str, str], waiter: Waiter
 ) -> tuple[TcpDialer, Wire] | None:
     """Log in at an address that a node advertises. Return None if that fails, or does not lead to the cluster."""
-    if _is_local(address[0]) and not any(_is_local(host) for host, _ in target.hosts):
+    if is_avoided(address) or (
+        _is_local(address[0]) and not any(_is_local(host) for host, _ in target.hosts)
+    ):
         return None
     name = dict(zip(target.hosts, target.names, strict=False)).get(address, "")
     timeout_s = min(target.connect_timeout_s or CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S)
@@ -134,7 +134,8 @@ async def open_advertised(
     dialer = TcpDialer(
         replace(
             target, hosts=(address,), names=(name,), connect_timeout_s=timeout_s, advertised_by=given_hosts
-        )
+        ),
+        fallback=target,
     )
     try:
         wire = await dialer.open(settings, waiter)

@@ -58,6 +58,11 @@ class Transport(NamedTuple):
     def sealed(self, data: bytes) -> bytes:
         return data if self.tunnel is None else self.tunnel.encrypt(data)
 
+    def receive(self, count: int) -> bytes:
+        """Wait for input and decrypt it. Raise `OSError` at the socket's timeout and at the end of the input."""
+        data = _receive(self.sock, count)
+        return data if self.tunnel is None else self.tunnel.decrypt(data)
+
     def end_point(self) -> bytes | None:
         """Return the tls-server-end-point data for channel binding, or None without TLS."""
         if self.tunnel is None:

@@ -6,21 +6,27 @@
 2. If the wait for a response is interrupted (by Ctrl-C or by cancelling the task), the running statement is cancelled
    and its remaining responses are read before the interrupt is re-raised. So the client stays in sync with the server.
    If that fails, or if a request was interrupted while being sent, the connection is closed.
+3. With a `Watchdog`, every wait checks the node after each `silence.LOOK_S` without input, and so does the next
+   transaction after a timeout. If the watchdog finds a reason to leave, the connection counts as lost.
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import socket
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, Final
 
 from txndb.client.errors import Error, InterfaceError, InternalError, ProgrammingError, from_fields, lost
 from txndb.client.passwords import Login
 from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter
+from txndb.client.watchdog import Watchdog
 from txndb.errors.sqlstate import SqlState
 from txndb.host import silence
 from txndb.host.platform import READABLE, WRITABLE, poll, receive_now, send_now
@@ -30,6 +36,17 @@ from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 256 * 1024
 CANCEL_TIMEOUT_S: Final = 10.0
+RECHECK_S: Final = 1.0
+"""Errors cause at most one check of the node in this time."""
+_SUSPICIOUS: Final = frozenset(
+    (
+        SqlState.CANNOT_CONNECT_NOW,
+        SqlState.TRANSACTION_RESOLUTION_UNKNOWN,
+        SqlState.QUERY_CANCELED,
+        SqlState.LOCK_NOT_AVAILABLE,
+    )
+)
+"""The errors with which a node that is cut off may end a statement before the driver has noticed its silence."""
 
 Dial = Callable[[], Transport]
 """A function that opens a new connection to the same server."""
@@ -103,6 +120,10 @@ class Wire:
         """The reader of the COPY … TO STDOUT in progress, if any. Other requests are refused meanwhile, because they
         would receive the COPY's messages as their responses.
         """
+        self._watchdog: Watchdog[Any] | None = None
+        self._checked_s = -math.inf
+        self.is_suspect = False
+        """Whether an error since the last check suggests that the node cannot serve."""
 
     @property
     def closed(self) -> bool:
@@ -175,8 +196,42 @@ class Wire:
     def _has_input_now(self, sock: socket.socket) -> bool:
         return bool(poll(sock, READABLE, 0))
 
+    def watch(self, watchdog: Watchdog[Any]) -> None:
+        """Check the node from now on (invariant 3)."""
+        self._watchdog = watchdog
+        self._checked_s = self._now_s() - RECHECK_S
+
+    def _now_s(self) -> float:
+        return time.monotonic()
+
+    async def _check_node(self) -> None:
+        """Close the connection and raise 08006 if the watchdog finds a reason to leave, and no input has come."""
+        if self._watchdog is None:
+            return
+        reason = await self._waiter.call(
+            partial(self._watchdog.find_reason_to_leave, self._key[0]), lambda _: None
+        )
+        self._checked_s = self._now_s()
+        self.is_suspect = bool(reason)
+        if self._sock is None:
+            raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
+        if reason and not self._has_input_now(self._sock):
+            self._drop()
+            raise lost(f"the connection was given up: {reason}")
+
+    async def leave_if_unavailable(self) -> None:
+        """Check a suspect node between transactions, and close the connection if it cannot serve."""
+        if self._now_s() - self._checked_s >= RECHECK_S:
+            self.is_suspect = False
+            with contextlib.suppress(Error):
+                await self._check_node()
+
     async def cancel(self) -> None:
         """Send a CancelRequest over a second connection, so that the running statement fails with SQLSTATE 57014."""
+        await self._send_cancel()
+
+    async def _send_cancel(self) -> bool:
+        """Send a CancelRequest, and return whether the server has reacted to it."""
         transport = await self._waiter.call(self._dial, Transport.close)
         with transport.sock as sock:
             sock.sendall(transport.sealed(frontend.cancel_request(*self._key)))
@@ -184,7 +239,9 @@ class Wire:
             with contextlib.suppress(ConnectionError):
                 while await self._waiter.ready(sock, READABLE, sock.gettimeout()):
                     if not sock.recv(RECEIVE_BYTES):  # TLS may send records of its own first.
-                        break
+                        return True
+                return False
+        return True
 
     def _drop(self) -> None:
         if self._sock is not None:
@@ -223,6 +280,7 @@ class Wire:
         while not (came := await self._waiter.ready(sock, events, silence.LOOK_S)):
             if silence.has_vanished(sock):
                 raise TimeoutError(errno.ETIMEDOUT, "connection timed out: the server host is unreachable")
+            await self._check_node()
         return came
 
     def _read_more(self, sock: socket.socket) -> None:
@@ -259,6 +317,7 @@ class Wire:
             try:
                 data = sock.recv(RECEIVE_BYTES) if self._waiter.blocks else None
             except BlockingIOError:  # SO_RCVTIMEO expired: check the server while waiting longer.
+                await self._check_node()
                 data = None
             if data is None:
                 data = await self._receive_when_ready(sock)
@@ -289,6 +348,19 @@ class Wire:
         """Return whether `_receive` can proceed without waiting, now or within the timeout."""
         return self._sock is None or bool(await self._waiter.ready(self._sock, READABLE, timeout_s))
 
+    async def _await_input(self, timeout_s: float | None) -> bool:
+        """Wait like `_has_input`, and check the node when that is due, also over a series of short waits."""
+        if self._watchdog is None:
+            return await self._has_input(timeout_s)
+        end_s = math.inf if timeout_s is None else self._now_s() + timeout_s
+        while True:
+            due_s = self._checked_s + silence.LOOK_S
+            if await self._has_input(max(0.0, min(due_s, end_s) - self._now_s())):
+                return True
+            if end_s < due_s:
+                return False
+            await self._check_node()
+
     async def await_notification(self, timeout_s: float | None) -> None:
         """Read asynchronous messages until a notification arrives or the server is silent for `timeout_s`."""
         self.must_be_free()
@@ -296,7 +368,7 @@ class Wire:
         while True:
             while self._pending:
                 reader.take(self._pending.popleft())
-            if self.notifications or not await self._has_input(timeout_s):
+            if self.notifications or not await self._await_input(timeout_s):
                 return
             self._pending.extend(await self._receive())
 
@@ -362,7 +434,8 @@ class Wire:
             return
         reader.stop_at_copy = False  # If a COPY … FROM STDIN starts after this point, the reader aborts it.
         try:
-            await self.cancel()
+            if not await self._send_cancel() and self._watchdog is not None:
+                raise TimeoutError  # The node may be frozen, and there is another host.
             sock.settimeout(CANCEL_TIMEOUT_S)
             await reader.run()
             for _ in range(1, ready):
@@ -510,6 +583,7 @@ class _ResultReader:
         elif type(message) is backend.ErrorResponse:
             self.error_fields = self.error_fields or message.fields
             self._answer = RawResult()
+            self._wire.is_suspect |= message.fields.get("C") in _SUSPICIOUS
             if message.fields.get("S") == "FATAL":
                 self._wire._drop()
                 raise from_fields(self.error_fields)

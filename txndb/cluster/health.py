@@ -243,9 +243,10 @@ class Health:
         away = readiness.name_nodes(self._away())
         return sql_error(
             SqlState.CANNOT_CONNECT_NOW,
-            f"the cluster has no quorum: node {self._node.node} gets no answer from {away}",
-            hint="Start those nodes, or repair the network between them. If they are lost for good, restore a "
-            "backup or see `txndb node recover --help`.",
+            f"the cluster has no quorum: node {self._node.node} gets no answer from {away}, "
+            "so it is cut off from the majority",
+            hint="Connect to another node, start those nodes, or repair the network between them. If they are lost "
+            "for good, restore a backup or see `txndb node recover --help`.",
         )
 
     async def watch(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NewType
+from typing import Final, NewType
 
 NodeId = NewType("NodeId", int)
 """The id of a cluster member. It is allocated through consensus and never reused; 0 means none."""
@@ -68,3 +68,7 @@ def attempt_start(attempt: AttemptId) -> Timestamp:
     M6).
     """
     return Timestamp(int.from_bytes(attempt[:8], "big"))
+
+
+PROCESSES_MAX: Final = (1 << 20) - 1
+"""The low bits of a process id number the sessions of a node up to this. The bits above them name the node."""

@@ -146,10 +146,12 @@ def _own_health_app(console: Console) -> Starlette:
 def make_app(source: HttpSource, local: bool = True) -> Starlette:
     """Build the application with all pages. `local` says that the listener is on loopback."""
 
-    async def healthz(_: Request) -> Response:
+    async def healthz(request: Request) -> Response:
         why = source.trouble() if source.serving() else "the node is starting or stopping"
         if why:
-            return PlainTextResponse(f"not serving: {why}\n", 503)
+            # After 404, HAProxy sends no new clients, but leaves the open connections alone.
+            keeps_sessions = request.query_params.get("draining") == "404" and source.has_quorum()
+            return PlainTextResponse(f"not serving: {why}\n", 404 if keeps_sessions else 503)
         return PlainTextResponse("".join(f"warning: {text}\n" for text in source.warnings()) or "ok\n")
 
     async def readyz(request: Request) -> Response:

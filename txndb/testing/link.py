@@ -20,9 +20,12 @@ from contextvars import Context
 from typing import Any, Final, cast
 
 from txndb.client.errors import lost
-from txndb.client.wire import Wire
+from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, read_answer
+from txndb.client.wire import ServerMessage, Wire
 from txndb.errors.sqlstate import SqlState
+from txndb.host import silence
 from txndb.pgwire import frontend
+from txndb.pgwire.ping import ping_message
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.host import SimHost
@@ -32,6 +35,7 @@ from txndb.tools.retryfilter import RetryFilter
 
 WIRE_US: Final = 60
 ANSWER_TIMEOUT_US: Final = 120_000_000
+_TIMED_OUT: Final = "timed out in virtual time while waiting for the node"
 _NOWHERE: Final = Context()
 
 
@@ -58,13 +62,32 @@ class Link:
         self._incarnation = host.incarnation
         self._advance = advance
         self._filter = failures
-        self._timeout_us = answer_timeout_us
+        self.timeout_us = answer_timeout_us
         self._received = bytearray()
         self._ended = False
         self._closed = False
         self._watch = self._incarnation.watch_death(self._reset)
         self._protocol = PgConnection(server).stream
         self._at_node(self._protocol.connection_made, NodeTransport(self))
+
+    @property
+    def now_s(self) -> float:
+        return self._loop.now_us / 1e6
+
+    def ping(self, process_id: int) -> PingResult:
+        """Use this new link for a ping, and close it."""
+
+        def receive() -> bytes:
+            if data := self.recv(ANSWER_BYTES):
+                return data
+            raise ConnectionResetError
+
+        self.timeout_us = round(PING_TIMEOUT_S * 1e6)
+        try:
+            self.sendall(ping_message(process_id))
+            return read_answer(receive)
+        finally:
+            self.close()
 
     def has_input(self, timeout_us: int) -> bool:
         """Advance virtual time until data or EOF arrives or the timeout passes, and return whether any arrived."""
@@ -86,8 +109,8 @@ class Link:
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return received bytes, advancing virtual time until some arrive unless `flags` (MSG_DONTWAIT) is set."""
-        if not flags and not self.has_input(self._timeout_us):
-            raise TimeoutError(errno.ETIMEDOUT, "timed out in virtual time while waiting for the node")
+        if not flags and not self.has_input(self.timeout_us):
+            raise TimeoutError(errno.ETIMEDOUT, _TIMED_OUT)
         if not self._received:
             if flags and not self._ended:
                 raise BlockingIOError(errno.EAGAIN, "no data is available to read")
@@ -135,12 +158,29 @@ class SimulatedWire(Wire):
     async def _has_input(self, timeout_s: float | None) -> bool:
         return self.closed or timeout_s is None or self._link.has_input(round(timeout_s * 1_000_000))
 
-    async def cancel(self) -> None:
-        """Send a CancelRequest over a new connection, so that the running statement fails with SQLSTATE 57014."""
+    def _now_s(self) -> float:
+        return self._link.now_s
+
+    async def _await_input(self, timeout_s: float | None) -> bool:
+        return timeout_s is None or await super()._await_input(
+            timeout_s
+        )  # `_receive` limits an endless wait.
+
+    async def _receive(self) -> list[ServerMessage]:
+        end_s = self._now_s() + self._link.timeout_us / 1e6
+        while self._watchdog is not None and not await self._has_input(silence.LOOK_S):
+            if self._now_s() >= end_s:
+                self._drop()
+                raise lost(f"the connection was lost: {_TIMED_OUT}")
+            await self._check_node()
+        return await super()._receive()
+
+    async def _send_cancel(self) -> bool:
         link = self._dial_link()
         link.sendall(frontend.cancel_request(*self._key))
         link.recv(1)
         link.close()
+        return True
 
     def close(self) -> None:
         """Close the connection. The server rolls back an open transaction."""

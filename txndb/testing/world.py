@@ -32,6 +32,7 @@ from txndb.client.dial import APPLICATION_NAME, more_telling
 from txndb.client.errors import Error, OperationalError, lost
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession
 from txndb.client.waiting import BLOCKING, Waiter, finish
+from txndb.client.watchdog import PingResult, Watchdog
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
@@ -122,7 +123,7 @@ class SimulatedCluster:
         autocommit: bool = False,
     ) -> Connection:
         """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
-        node if its own is lost. Raises `OperationalError` if no node answers.
+        node if its own is lost, paused or cut off. Raises `OperationalError` if no node answers.
         """
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         dialer = _Dialer(self, order, user, database)
@@ -327,9 +328,18 @@ class _Dialer:
             else:
                 self._order.remove(node)
                 self._order.insert(0, node)
+                if others := self._order[1:]:
+                    wire.watch(Watchdog(node, others, self._ping, self._try_last))
                 return wire
         assert failure is not None
         raise failure
+
+    def _ping(self, node: int, process_id: int) -> PingResult:
+        return self._world.dial(node).ping(process_id)
+
+    def _try_last(self, node: int) -> None:
+        self._order.remove(node)
+        self._order.append(node)
 
     def share(self, database: str = "", user: str = "") -> _Dialer:
         return _Dialer(self._world, list(self._order), user or self._user, database or self._database)

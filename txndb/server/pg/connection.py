@@ -39,6 +39,7 @@ from txndb.errors import (
     SessionTimeoutError,
     ShutdownError,
     TxndbError,
+    UnavailableError,
     best_effort,
     drop_tracebacks,
     sql_error,
@@ -317,6 +318,8 @@ class PgConnection:
             sent = LimitError("statement is nested too deeply")
         elif isinstance(error, MemoryError):
             sent = sql_error(SqlState.OUT_OF_MEMORY, "out of memory")
+        elif isinstance(error, UnavailableError) and (cause := self._server.quorum_error()) is not None:
+            sent = UnavailableError(f"{error.message}: {cause.message}", detail=error.detail, hint=cause.hint)
         if sent.code == SqlState.INTERNAL_ERROR:
             log.error(
                 "connection %d: a statement failed: %s", self.process_id, sent.detail or error, exc_info=error

@@ -14,6 +14,7 @@ from txndb.errors import (
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.pgwire.ping import NEW_SESSION, PING_PARAMETER
 from txndb.resources.limits import NodeLimits
 from txndb.server.pg.contract import NewSession
 from txndb.server.pg.login import Handshake
@@ -44,6 +45,7 @@ class GreeterServer(Protocol):
     limits: NodeLimits
     quorum_error: Callable[[], TxndbError | None]
 
+    def has_session(self, process_id: int) -> bool: ...
     def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
     async def on_cancel_request(self, process_id: int, secret: int) -> None: ...
 
@@ -111,7 +113,7 @@ class Greeter:
     async def _admit(self, message: frontend.Startup, connection: NewConnection) -> None:
         user = message.parameters.get("user", "")
         if not user:
-            raise sql_error(
+            raise self._answer_ping(message.parameters.get(PING_PARAMETER, "")) or sql_error(
                 SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
                 "no PostgreSQL user name specified in startup packet",
             )
@@ -123,12 +125,24 @@ class Greeter:
         async with self._handshake.authenticate(user, database):
             warning = ignored_options_warning(message.parameters)
             if self._server.draining:
-                raise sql_error(SqlState.CANNOT_CONNECT_NOW, "the database system is shutting down")
+                raise _shutting_down()
             process_id, secret = connection.register(protocol_minor)
             opening = self._server.new_session(user, database, options)
             session = await opening if inspect.isawaitable(opening) else opening
             connection.adopt(session, self._handshake.connection(), is_walsender=is_walsender)
             self._greet(session, greeting(user, dict(session.parameters), process_id, secret) + warning)
+
+    def _answer_ping(self, subject: str) -> TxndbError | None:
+        """Return why this node cannot serve the session that a ping asks about, or None."""
+        server = self._server
+        try:
+            process_id = int(subject)
+        except ValueError:
+            return None
+        if process_id == NEW_SESSION:
+            return _shutting_down() if server.draining else server.quorum_error()
+        # A load balancer may have brought the ping to another node than the session's.
+        return server.quorum_error() if server.has_session(process_id) else None
 
     def _greet(self, session: Session, first_messages: bytes) -> None:
         stream = self._stream
@@ -139,3 +153,7 @@ class Greeter:
         stream.out.extend(map(notice_response, session.notices))
         session.notices.clear()
         stream.out.append(backend.READY[session.status])
+
+
+def _shutting_down() -> TxndbError:
+    return sql_error(SqlState.CANNOT_CONNECT_NOW, "the database system is shutting down")

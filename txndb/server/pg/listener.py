@@ -107,6 +107,9 @@ class PgServer:
         """The number of open sessions."""
         return len(self._connections)
 
+    def has_session(self, process_id: int) -> bool:
+        return process_id in self._connections
+
     def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake:
         return Handshake(stream, transport, self._authenticator, self._certificates)
 

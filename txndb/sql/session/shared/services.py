@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 from txndb.encoding.locations import IndexLocation
 from txndb.memory.budget import MemoryBudget
 from txndb.memory.holdings import Charge
-from txndb.primitives.ids import Timestamp
+from txndb.primitives.ids import PROCESSES_MAX, Timestamp
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
@@ -45,7 +45,6 @@ from txndb.sql.types.match_time import Worker
 from txndb.txn.api import KV, ProgramCompiler
 from txndb.txn.tracing import Span
 
-PROCESSES_MAX: Final = (1 << 20) - 1
 PROCESS_ID_NODES: Final = 1 << 11
 PLANS_CACHED: Final = 1024
 PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
