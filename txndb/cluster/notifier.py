@@ -8,25 +8,32 @@ Invariants:
 1. A node delivers another node's messages in the order of their numbers, each once.
 2. A peer misses a message in only three cases: it stays unreachable while `RETAINED_MAX` further messages or
    `RETAINED_BYTES` are sent, it had never connected to the sender before, or the sender stops before reaching it.
+3. Listeners are warned when messages are skipped, and when a peer falls silent or restarts without having announced its
+   last message. That holds even if it has never sent one, because it may have died just after a commit.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
+from txndb.cluster.placement.store_pool import AWAY_US
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Notified, NotifyAgain
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
 from txndb.sql.session.notifications import Notification, Notifications
+from txndb.txn.gather import gather
 
 RETAINED_MAX: Final = 10_000
 RETAINED_BYTES: Final = 16 * 1024 * 1024
 MESSAGE_TEXTS: Final = 100
 """The most notifications in one message, which may then take 800 KB."""
+END_TIMEOUT_US: Final = 500_000
+_END: Final = "end of notifications"
 
 
 class Notifier:
@@ -45,6 +52,12 @@ class Notifier:
         """For each sender, the sequence number from which it was last asked to resend. This suppresses duplicate
         requests until the message arrives or `on_time` runs.
         """
+        self._incarnations: dict[NodeId, int] = {}
+        """The incarnation with which each peer was last seen connected."""
+        self._ended: dict[NodeId, int] = {}
+        """For each peer, the last incarnation that has stopped after all its messages were delivered here."""
+        self._silent: list[NodeId] = []
+        node.member_calls.answer(_END, tuple[NodeId, int, int], self._on_end)
 
     def _send(self, database_id: int, notifications: list[Notification]) -> None:
         if self._node.identity.version < Since.NOTIFY:
@@ -77,6 +90,42 @@ class Notifier:
             for peer in filter(self._node.live_peers.__contains__, probed):
                 self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
+    def warn_of_failures(self, silence_us: Mapping[NodeId, int]) -> None:
+        """Warn listeners of the peers that have fallen silent or restarted. Called about once a second.
+
+        A peer that does both causes two warnings, because it may have kept committing while it seemed silent.
+        """
+        silent = [peer for peer, silent_us in silence_us.items() if silent_us >= AWAY_US]
+        for peer in silent:
+            if peer not in self._silent:
+                self._warn_unless_ended(peer, "does not answer")
+        self._silent = silent
+        for peer, member in self._node.other_members().items():
+            if member.incarnation != self._incarnations.get(peer) and peer in self._node.live_peers:
+                self._warn_unless_ended(peer, "has restarted")
+                self._incarnations[peer] = member.incarnation
+
+    def _warn_unless_ended(self, peer: NodeId, event: str) -> None:
+        if self._incarnations.get(peer, 0) > self._ended.get(peer, 0):
+            self._notifications.warn_listeners(f"node {peer} {event}")
+
+    async def announce_end(self) -> None:
+        """Spare the peers' listeners a warning at a graceful stop. Call this once no session can commit any more."""
+        node = self._node
+        if node.version_in_use < Since.PLANNED_STOPS or self._notifications.is_sending:
+            return
+        end = (node.node, node.incarnation, self._last_number)
+        await gather(
+            [node.member_calls.ask(peer, _END, end, bool, END_TIMEOUT_US) for peer in node.live_peers]
+        )
+
+    async def _on_end(self, end: tuple[NodeId, int, int]) -> bool:
+        sender, incarnation, last_number = end
+        is_complete = not last_number or self._delivered.get(sender) == (incarnation, last_number)
+        if is_complete:
+            self._ended[sender] = incarnation
+        return is_complete
+
     def on_peer_up(self, peer: NodeId) -> None:
         """Send the latest sequence number to a peer that has connected, so that it can detect missed notifications."""
         self._resend_requests.pop(peer, None)
@@ -101,6 +150,8 @@ class Notifier:
                 self._resend_requests[sender] = last + 1
                 self._node.send(sender, NotifyAgain(item.incarnation, last + 1))
             return
+        if item.number > last + 1:
+            self._notifications.warn_listeners(f"node {sender} was unreachable for too long")
         self._delivered[sender] = item.incarnation, item.number
         self._resend_requests.pop(sender, None)
         self._notifications.deliver(item.database_id, [Notification(*text) for text in item.texts])

@@ -270,6 +270,8 @@ class NodeProcess:
         if self._node is not None:
             if drain:
                 await self._node.drain()
+                if self._pg is not None and not self._pg.connection_count:  # No COMMIT is still in flight.
+                    await self._node.sql.notifier.announce_end()
                 if self._parent is not None:
                     await self._parent.wait_for_siblings()
             await self._node.close()

@@ -258,7 +258,7 @@ class PgConnection:
             return
         if (
             session is not None
-            and (session.inbox.waiting or session.inbox.lost)
+            and (session.inbox.waiting or session.inbox.lost or session.inbox.possible_loss)
             and not self.stream.writing_paused
         ):
             self._send_notifications()
@@ -652,7 +652,7 @@ class PgConnection:
         status = session.status
         if self._portals and status == "I":
             self._portals.clear()
-        if session.inbox.waiting and status == "I":
+        if (session.inbox.waiting or session.inbox.possible_loss) and status == "I":
             self._send_notifications()
         self._request_pending = False
         self._out.append(backend.READY[status])
@@ -678,6 +678,11 @@ class PgConnection:
             text = f"{inbox.lost} notifications were lost: the connection left too many unread"
             self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text)))
             inbox.lost = 0
+        if inbox.possible_loss:
+            text = f"notifications may have been lost: {inbox.possible_loss}"
+            hint = "Read the tables whose changes they announce."
+            self._out.append(notice_response(Notice("WARNING", SqlState.WARNING, text, "", hint)))
+            inbox.possible_loss = ""
 
     def _send_notice_now(self, notice: Notice) -> None:
         self.stream.send_ahead(notice_response(notice))

@@ -10,7 +10,8 @@ Invariants:
 1. Actions take effect in order after their transaction commits, so a session that is notified of a change can read it.
    Actions that were rolled back, also to a savepoint, are dropped.
 2. Identical payloads on one channel are sent once per transaction.
-3. A session receives notifications only between its transactions.
+3. A session receives notifications only between its transactions. The same holds for the warning that it may have
+   missed some.
 """
 
 from __future__ import annotations
@@ -123,6 +124,18 @@ class Notifications:
         if self._unsent:
             asyncio.get_running_loop().call_soon(self._send_some)
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether notifications of committed transactions are still waiting to be sent."""
+        return bool(self._unsent)
+
+    def warn_listeners(self, cause: str) -> None:
+        """Tell every session that listens on this node why it may have missed notifications."""
+        for listeners in self._listeners.values():
+            for listener in listeners:
+                if isinstance(listener, Inbox):
+                    listener.note_possible_loss(cause)
+
     def deliver(self, database_id: int, notifications: Iterable[Notification]) -> None:
         """Deliver notifications to the listeners on this node."""
         if not self._listeners:
@@ -145,8 +158,10 @@ class Inbox:
         """The received notifications that have not been sent to the client yet."""
         self.lost = 0
         """The number of notifications dropped because `waiting` had no room."""
+        self.possible_loss = ""
+        """Why the session may have missed notifications, until the client has been told."""
         self.on_arrival: Callable[[], None] | None = None
-        """Called when `waiting` becomes non-empty."""
+        """Called when `waiting` becomes non-empty, or `possible_loss` is set."""
         self._notifications = notifications
 
     def take(self, notification: Notification) -> None:
@@ -157,6 +172,11 @@ class Inbox:
         else:
             self.waiting.append(notification)
         if was_empty and self.on_arrival is not None:
+            self.on_arrival()
+
+    def note_possible_loss(self, cause: str) -> None:
+        self.possible_loss = cause
+        if self.on_arrival is not None:
             self.on_arrival()
 
     def _make_room(self, notification: Notification) -> bool:
