@@ -72,7 +72,8 @@ class SchemaLocks:
         self._compared = committed, own
         changes = []
         for object_id in own.descriptors.differing_keys(earlier.descriptors):
-            was, now = committed.descriptors.get(object_id), own.descriptors.get(object_id)
+            was = committed.descriptors.get(object_id)
+            now = own.descriptors.get(object_id)
             if (was and not temporary_schema_of(committed, was)) or (
                 now and not temporary_schema_of(own, now)
             ):
