@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.cluster import activity, probes, tracer, yield_requests
+from txndb.cluster import activity, probes, recalls, tracer, yield_requests
 from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.housekeeping.background import BackgroundTasks
@@ -34,6 +34,8 @@ from txndb.cluster.wire.messages import (
     PolicyNews,
     ProbeEnvelope,
     RaftEnvelope,
+    Recall,
+    Recalled,
     Relayed,
     Report,
     SequenceRequest,
@@ -209,6 +211,8 @@ ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], Non
     ProbeEnvelope: probes.on_probe,
     YieldRequest: yield_requests.on_request,
     YieldRefusal: yield_requests.on_refusal,
+    Recall: recalls.on_recall,
+    Recalled: recalls.on_recalled,
     SequenceRequest: _on_sequence_request,
     SequenceResponse: _on_sequence_response,
     Relayed: _on_relayed,

@@ -2,7 +2,7 @@
 
 The old leader offers the table in pieces (`txndb.ranges.handover`), and the new one fetches them one by one before it
 serves. Neither node is kept from its other work for longer than one piece takes. If a piece does not arrive, the new
-leader starts without any of the locks, as after a failure.
+leader asks the gateways for their locks, as after a failure (rule Y1).
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Handovers:
                 piece = await self._calls.ask(source, SUBJECT, request, bytes)
             if piece is None or not add_piece(handover, piece):
                 self._node.env.event(
-                    f"range {replica.range_id}: node {source} did not hand over its locks, so their holders must retry"
+                    f"range {replica.range_id}: node {source} did not hand over its locks, so it counts as failed"
                 )
                 if replica.handover is handover:
                     replica.handover = None

@@ -22,7 +22,7 @@ from typing import Any, TypeVar, TypeVarTuple
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import probes, yield_requests
+from txndb.cluster import probes, recalls, yield_requests
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
@@ -44,6 +44,7 @@ from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.policy import DecommissionStage, Policy
+from txndb.cluster.reclaims import Reclaims
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.sqlnode import SqlNode
@@ -56,6 +57,7 @@ from txndb.cluster.wire.messages import (
     Members,
     PolicyNews,
     ProbeEnvelope,
+    Recall,
     SessionMessage,
     WoundNotice,
     YieldRequest,
@@ -78,6 +80,7 @@ from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.leaseholder.parts import Parts
+from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import FetchLocks, OfferLocks
 from txndb.ranges.replica import Replica
@@ -136,6 +139,7 @@ class Node:
         self.transactions: dict[bytes, Attempt] = {}
         self.member_calls = member_calls.MemberCalls(self)
         self.handovers = Handovers(self, self.member_calls)
+        self._reclaims = Reclaims(self, self.member_calls)
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
@@ -329,6 +333,7 @@ class Node:
             RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, 2),
             replica,
             Timestamp(0),
+            FIRST_EPOCHS if binary_version >= Since.LOCK_RECLAIM else NO_EPOCHS,
         )
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
         self.store.lifecycle.load()
@@ -571,6 +576,12 @@ class Node:
 
     def ask_to_yield(self, gateway: NodeId, request: YieldRequest) -> None:
         yield_requests.send_request(self, gateway, request)
+
+    def recall_locks(self, gateway: NodeId, recall: Recall) -> None:
+        recalls.send_recall(self, gateway, recall)
+
+    def ask_for_locks(self, replica: Replica) -> None:
+        self._reclaims.begin(replica)
 
     def send_probe(self, probe: api.Probe) -> None:
         probes.send_probe(self, probe.target.gateway, ProbeEnvelope(RangeId(0), probe))

@@ -29,6 +29,7 @@ from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
+from txndb.ranges.lock_epochs import NO_EPOCHS
 from txndb.ranges.state import (
     RangeState,
     Verdict,
@@ -319,6 +320,7 @@ class QuorumRecovery:
                 counter = decode_counter(stored) if stored else 0
                 mvcc.put(batch, key, state.max_applied_ts, encode_counter(counter + count))
         sequence = descriptor.next_sequence + SEQUENCES_LEFT_OUT
+        state.lock_epochs = NO_EPOCHS  # Revocations may be lost, so no earlier token may be reclaimed (Y2).
         state.set_descriptor(
             batch, replace(descriptor, generation=descriptor.generation + LEAP, next_sequence=sequence)
         )

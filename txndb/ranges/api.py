@@ -281,6 +281,8 @@ class Decide(msgspec.Struct, frozen=True, array_like=True, tag=8):
     anchor: bytes
     at: Timestamp
     participants: list[bytes]
+    is_from_gateway: bool = False
+    """Whether the attempt's own commit sends this. Recovery must first recall the attempt's locks (rule Y2)."""
 
 
 class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -289,6 +291,7 @@ class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=9):
     attempt: AttemptId
     at: Timestamp
     keys: list[bytes]
+    is_from_gateway: bool = False
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -302,6 +305,7 @@ class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
     This is safe after a `Fence` has shown that one of its prepares can never succeed, or if the transaction's own
     gateway asks before it has answered its client. Since cluster version 7.
     """
+    is_from_gateway: bool = False
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=11):

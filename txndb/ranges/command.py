@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.primitives.ids import AttemptId, RangeId, ReplicaId, Timestamp
+from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.api import Settlement, TxnMeta, Write
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage.engine import Op
@@ -256,6 +256,16 @@ class SettleCommand(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=Fal
     settlements: list[Settlement]
 
 
+class RevokeLocksCommand(msgspec.Struct, frozen=True, array_like=True, tag=33, gc=False):
+    """Raise the lock epoch, so that some nodes cannot reclaim their locks (rule Y2). Since cluster version 18."""
+
+    term: int
+    generation: int
+    gateways: tuple[NodeId, ...]
+    revokes_others: bool
+    """Whether it concerns all nodes except `gateways`, instead of those."""
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -278,6 +288,7 @@ Command = (
     | FenceCommand
     | ForgetManyCommand
     | SettleCommand
+    | RevokeLocksCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

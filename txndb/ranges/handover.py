@@ -11,7 +11,7 @@ A large table is only announced in that message, and travels in *pieces* (`txndb
 indexes the locks of each piece as it arrives, and serves when it has all of them.
 
 A payload that does not decode, or was made for other range boundaries, is ignored, and so is a table of which a piece
-is missing. That is safe, because a transaction that loses its locks notices it and retries (K1).
+is missing. The gateways then reclaim their locks, and send them in pieces of the same form (Y1).
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     successor: TxnMeta | None = None
     """The attempt that inherits these locks (`api.TransferLocks`). Since cluster version 7."""
     yield_policy: int = YieldPolicy.NEVER
+    downgrade_number: int | None = None
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -133,6 +134,7 @@ def _handed(
         no_wound=entry.no_wound,
         successor=entry.successor,
         yield_policy=entry.yield_policy,
+        downgrade_number=entry.downgrade_number,
     )
 
 
@@ -158,13 +160,29 @@ def add_piece(handover: Handover, piece: bytes) -> bool:
         handover.entries = list(table.entries.values())
         handover.is_arriving = False
         return True
+    parts = _parts_in(piece)
+    for part in parts or ():
+        table.adopt_part(part)
+    return parts is not None
+
+
+def join_piece(entries: dict[bytes, LockEntry], piece: bytes) -> bool:
+    """Add a piece to entries that are in no table, because they may conflict. Returns False if it is malformed."""
+    parts = _parts_in(piece)
+    for part in parts or ():
+        entry = entries.setdefault(part.attempt, part)
+        if entry is not part:
+            entry.points.update(part.points)
+            for span in part.spans:
+                entry.spans.add(*span)
+    return parts is not None
+
+
+def _parts_in(piece: bytes) -> list[LockEntry] | None:
     try:
-        entries = [_entry(handed) for handed in _decode_piece(piece)]
+        return [_entry(handed) for handed in _decode_piece(piece)]
     except (msgspec.DecodeError, ValueError):
-        return False
-    for entry in entries:
-        table.adopt_part(entry)
-    return True
+        return None
 
 
 def _entry(handed: HandedEntry) -> LockEntry:
@@ -177,4 +195,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.no_wound = handed.no_wound
     entry.successor = handed.successor
     entry.yield_policy = handed.yield_policy
+    entry.downgrade_number = handed.downgrade_number
     return entry

@@ -2,7 +2,7 @@
 
 Wound-wait follows Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed Database Systems"
 (1978), §3. The table exists only in the leaseholder's memory. After a change of leader, `adopt_prepared` rebuilds the
-locks of prepared writes from their records.
+locks of prepared writes from their records, and gateways reclaim the others (Y1).
 
 Each attempt (try) of a transaction has one `LockEntry` here. Its gateway identifies the entry by a *token*, so an
 unknown token shows that the locks were lost. A request wounds (aborts) a conflicting holder that is younger and has not
@@ -14,6 +14,7 @@ A request with a *grace period* waits for younger holders too, until the period 
 cycle (K9). Meanwhile those holders may overtake it in the queue, since it cannot be granted before they end anyway.
 
 A holder that has only read is *spared* instead of wounded, until `txndb.ranges.readers` has asked it to yield (K10).
+So is any holder until its locks have been recalled (Y2).
 
 Invariants (checked by `validate`):
 
@@ -33,7 +34,6 @@ The table chooses no timestamps and reads no clock. After every call, the leaseh
 from __future__ import annotations
 
 import enum
-import struct
 from bisect import insort
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain, islice
@@ -45,6 +45,7 @@ from txndb.errors import InternalError, LimitError, reasons
 from txndb.primitives.ids import RangeId, Timestamp, Token
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, Wounded, YieldPolicy
 from txndb.ranges.contention import Conflict, LockOrigins
+from txndb.ranges.lock_epochs import NO_EPOCHS, is_issued_by, make_token
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
@@ -71,7 +72,6 @@ An abort has no timestamp, and 0 cannot be used because it means that the commit
 ParkedLockRequest = tuple[Hashable, LockingRequest]
 """A waiting request and its reply handle. The table stores the pair for the leaseholder, and does not look into it."""
 
-_pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
 _age_of = attrgetter("age")
 
@@ -114,6 +114,8 @@ class LockEntry:
         "commit_ts",
         "downgrade_number",
         "heard_us",
+        "is_recalled",
+        "is_started_here",
         "next_yield_request_us",
         "no_wound",
         "origins",
@@ -172,9 +174,19 @@ class LockEntry:
         self.downgrade_number: int | None = None
         """The sequence number of the last `DowngradeLocks` request, by which delayed duplicates are recognized.
 
-        It is None in an entry that came from a split, a lease transfer or an earlier attempt. Such an entry ignores
-        these requests.
+        It is None in an entry that a release before cluster version 18 has handed over, which ignores these requests.
         """
+        self.is_started_here = False
+        """Whether a request to this leaseholder has created the entry."""
+        self.is_recalled = False
+        """Whether the gateway has promised not to reclaim these locks (Y2)."""
+
+    def copy_settings(self, other: LockEntry) -> None:
+        """Take over all that an attempt's requests have set in another of its entries, apart from locks."""
+        self.no_wound = other.no_wound
+        self.yield_policy = other.yield_policy
+        self.successor = other.successor
+        self.downgrade_number = other.downgrade_number
 
     def may_wound(self, holder: LockEntry) -> bool:
         """Whether this entry wounds a conflicting holder instead of waiting for it (K3, C3)."""
@@ -293,7 +305,7 @@ class LockTable:
         self.wounded: list[tuple[LockEntry, list[Waiter]]] = []
         """The entries wounded since the list was last drained, each with the requests it had waiting."""
         self.spared: dict[LockEntry, tuple[Waiter, bytes]] = {}
-        """The readers that would have been wounded, each with the request that it blocks and the contended key."""
+        """The holders that would have been wounded, each with the request that it blocks and the contended key."""
         self.causes: dict[bytes, Wounded] = {}
         """Why entries were recently removed, by their tokens. This is only used in error messages."""
         self.granted: list[Waiter] = []
@@ -305,16 +317,23 @@ class LockTable:
         """The waiters, oldest first. Callers only read it."""
         self._by_key: WaitersByKey[Waiter] = WaitersByKey()
         self._counter = 0
+        self.epochs = NO_EPOCHS
+        """The range's applied lock epochs, which the leaseholder keeps up to date."""
 
     # -- entries -------------------------------------------------------------------------------------------
 
-    def _new_token(self) -> Token:
-        self._counter += 1
-        return Token(_pack_token(self.range_id, self.term, self._counter))
+    def may_take(self, entry: LockEntry) -> bool:
+        """Whether an entry may be removed without its gateway's request, because it cannot come back (Y2)."""
+        return entry.is_recalled or not self.epochs.may_reclaim(entry.txn.gateway, entry.token)
+
+    def passes_on(self, entry: LockEntry) -> bool:
+        """Whether `release` would give an entry's locks to its successor."""
+        successor = entry.successor
+        return successor is not None and not entry.resolved_until and successor.attempt not in self.entries
 
     def is_of_former_leader(self, token: bytes) -> bool:
         """Whether a token was issued in another term, or by a range that has since been split or merged."""
-        return bool(token) and token[:-8] != _pack_token(self.range_id, self.term, 0)[:-8]
+        return bool(token) and not is_issued_by(token, self.range_id, self.term)
 
     def open(self, txn: TxnMeta, token: bytes) -> LockEntry | None:
         """Return a transaction's lock entry, creating it if this is its first request (`token` is empty).
@@ -332,7 +351,9 @@ class LockTable:
 
     def new_entry(self, txn: TxnMeta) -> LockEntry:
         """Make an entry that is not in the table yet."""
-        entry = LockEntry(txn, self._new_token())
+        self._counter += 1
+        entry = LockEntry(txn, make_token(self.range_id, self.term, self._counter, self.epochs.current))
+        entry.is_started_here = True
         entry.downgrade_number = 0
         return entry
 
@@ -582,11 +603,7 @@ class LockTable:
         if self.entries.get(entry.attempt) is not entry:
             return
         successor = None
-        if (
-            entry.successor is not None
-            and not entry.resolved_until
-            and entry.successor.attempt not in self.entries
-        ):
+        if entry.successor is not None and self.passes_on(entry):
             successor = LockEntry(entry.successor, entry.token)
             successor.points = entry.points
             successor.spans = HeldSpans(entry.spans)
@@ -600,8 +617,8 @@ class LockTable:
             self.pump()
 
     def wound_or_spare(self, holder: LockEntry, request: Waiter, key: bytes) -> bool:
-        """Wound a holder for `request` and return True, unless the holder must first be asked to yield (K10)."""
-        if holder.yield_policy:
+        """Wound a holder for `request` and return True, unless it must first be asked to yield, or be recalled."""
+        if holder.yield_policy or not self.may_take(holder):
             self.spared.setdefault(holder, (request, key))
             return False
         holder.wounded_for = request.conflict_with(holder, key)
@@ -844,7 +861,8 @@ class LockTable:
         the first and the last key, even if other prepared transactions write there too (W3). Its read locks are not
         restored.
         """
-        entry = LockEntry(txn, self._new_token())
+        self._counter += 1
+        entry = LockEntry(txn, make_token(self.range_id, self.term, self._counter, epoch=0))
         entry.state = EntryState.PREPARED
         entry.bound = bound
         entry.writes = dict.fromkeys(chain(keys, *staged))
@@ -874,7 +892,7 @@ class LockTable:
         right: list[LockEntry] = []
         waiters = list(self.queue)
         self._dequeue(waiters, ends_wait=False)
-        overlapping = set(filter(self._overlaps_another, self.entries.values()))
+        overlapping = set(filter(self.overlaps_another, self.entries.values()))
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
             right_half = LockEntry(entry.txn, entry.token)
@@ -882,10 +900,8 @@ class LockTable:
             right_half.bound = entry.bound
             right_half.heard_us = entry.heard_us
             right_half.commit_ts = entry.commit_ts
-            right_half.no_wound = entry.no_wound
             right_half.origins = LockOrigins(entry.origins)
-            right_half.yield_policy = entry.yield_policy
-            right_half.successor = entry.successor
+            right_half.copy_settings(entry)
             left_items: list[Item] = [
                 (point, None, mode) for point, mode in entry.points.items() if point < cut
             ]
@@ -915,7 +931,7 @@ class LockTable:
         self.pump()
         return right
 
-    def _overlaps_another(self, entry: LockEntry) -> bool:
+    def overlaps_another(self, entry: LockEntry) -> bool:
         """Whether a new leader has locked spans for this entry that contain another entry's locks (W3)."""
         if entry.state is EntryState.ACTIVE:
             return False
@@ -961,9 +977,9 @@ class LockTable:
 
     # -- invariants ----------------------------------------------------------------------------------------
 
-    @staticmethod
-    def _blocks(holder: LockEntry, waiter: Waiter) -> bool:
-        return bool(waiter.grace_us or holder.yield_policy) or not waiter.entry.may_wound(holder)
+    def _blocks(self, holder: LockEntry, waiter: Waiter) -> bool:
+        is_spared = waiter.grace_us or holder.yield_policy or not self.may_take(holder)
+        return bool(is_spared) or not waiter.entry.may_wound(holder)
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""

@@ -71,6 +71,16 @@ class AskToYield(NamedTuple):
     conflict: Conflict | None
 
 
+class RecallLocks(NamedTuple):
+    """Ask a gateway to promise that it will never report this attempt's locks to a new leader (Y2)."""
+
+    txn: api.TxnMeta
+
+
+class AskForLocks(NamedTuple):
+    """Ask all members for their locks in the range, and pass them to `Leaseholder.on_reports` (Y1)."""
+
+
 class SendProbe(NamedTuple):
     """Send a deadlock probe to the gateway of the transaction `probe.target`."""
 
@@ -144,6 +154,8 @@ Output = (
     SendResponse
     | NotifyWounded
     | AskToYield
+    | RecallLocks
+    | AskForLocks
     | SendProbe
     | OfferLocks
     | FetchLocks

@@ -45,14 +45,11 @@ class Readers:
         self._out = out
         self._postponed: dict[LockEntry, _PostponedWound] = {}
 
-    def ask_spared(self, now_us: int) -> None:
-        """Ask the readers that the lock table has just spared to yield at once."""
-        spared = self._locks.spared
-        for reader, (waiter, key) in spared.items():
-            if reader not in self._postponed:
-                self._postponed[reader] = _PostponedWound(waiter, key, now_us + YIELD_WAIT_US)
-                self._ask(reader, waiter, key, now_us, is_urgent=True)
-        spared.clear()
+    def ask_spared(self, reader: LockEntry, waiter: Waiter, key: bytes, now_us: int) -> None:
+        """Ask a reader that the lock table has just spared to yield at once."""
+        if reader not in self._postponed:
+            self._postponed[reader] = _PostponedWound(waiter, key, now_us + YIELD_WAIT_US)
+            self._ask(reader, waiter, key, now_us, is_urgent=True)
 
     def has_reader_with_delay(self) -> bool:
         """Whether any transaction in this range wants to know of the requests that it obstructs."""

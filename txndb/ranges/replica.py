@@ -217,6 +217,8 @@ class Replica:
         """The only attempts that recovery may abort while the range is withheld."""
         self.leaseholder: Leaseholder | None = None
         self.handover: Handover | None = None
+        self.former_leader = NodeId(0)
+        """The last other node that was known to lead the range."""
         self.idle_ticks = 0
         """The number of ticks since the last request."""
         self.out: Outbox = []
@@ -526,6 +528,8 @@ class Replica:
 
         Call this before applying the entries of the same `Ready`.
         """
+        if soft.leader and soft.leader != self.replica_id:
+            self.former_leader = node_of(soft.leader)
         if self.handover is not None and self.handover.table is not None and self.handover.term < soft.term:
             self.handover = None  # It is obsolete, and large.
         leaseholder = self.leaseholder

@@ -217,6 +217,8 @@ class Since:
     """A request that only locks learns the range's highest timestamp, so that checks can read without locks (K13)."""
     PLANNED_STOPS: Final = 18
     """A stopping node tells how long it waits for its clients, and that it has sent all notifications (rule Y9)."""
+    LOCK_RECLAIM: Final = 18
+    """Ranges have lock epochs, and gateways reclaim their locks from a new leader (rules Y1 to Y4)."""
     METADATA_LOCKS: Final = 18
     """DDL waits for no-wound transactions instead of aborting them, and new ones wait for it (rules Y5 to Y7)."""
     ORDERED_SEQUENCES: Final = 18

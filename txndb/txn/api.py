@@ -465,6 +465,9 @@ class Txn(ReadView, Protocol):
     def has_yielded(self) -> bool:
         """Whether the transaction has become a snapshot."""
 
+    def allow_reclaim(self) -> None:
+        """Let the transaction's locks outlive their leaders (rule Y1). Call this before the first request."""
+
     async def release_unused_locks(self, mark: LockMark) -> None:
         """Release the key locks taken since `mark`. Nothing that was read under them may have had any effect."""
 

@@ -54,6 +54,13 @@ class Attempt:
 
     notes: WriteBuffer | None = None
     """See `Transaction.notes`."""
+    reclaims_locks = False
+    """Whether the gateway reports its locks to new leaders (rule Y3). Once cleared, this is never set again."""
+    successor: api.TxnMeta | None = None
+    """The next attempt, from before the leaseholders are told of it until it takes over (rule Y4)."""
+    other_ids: tuple[bytes, ...] = ()
+    """The ids of its predecessors and successors, under which a leaseholder may know its locks."""
+    anchor = b""
 
     def __init__(
         self, meta: api.TxnMeta, limits: NodeLimits, memory: MemoryBudget, upgrades: UpgradeTracker

@@ -146,6 +146,9 @@ class Transaction:
 
     # --- locking
 
+    def allow_reclaim(self) -> None:
+        self.attempt.reclaims_locks = True
+
     async def lock(self, keys: Sequence[bytes]) -> None:
         await self._locker.lock_for_write(keys)
 

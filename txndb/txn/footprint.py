@@ -4,13 +4,14 @@ A range identifies the attempt's entry in its lock table by a *token*, and does 
 locks.
 
 Invariant: every span that was read or locked is recorded with the token under which it was locked. A lock that was lost
-is therefore noticed, even after its range has split (rules K1 and R3).
+is therefore noticed, even after its range has split (rules K1 and R3). `spans` and `exclusive` together have all locks
+on which the attempt relies, and none that it has begun to release (rule Y3).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, filterfalse
 from typing import Final, NamedTuple, TypeVar
 from weakref import WeakSet
@@ -19,7 +20,7 @@ from txndb.encoding.keys import index_span_of
 from txndb.primitives.ids import RangeId, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE
+from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.spans import HeldSpans
 from txndb.txn.api import LockMark, Span
 from txndb.txn.locked_values import LockedValues
@@ -28,10 +29,16 @@ LockedSpan = tuple[bytes, bytes | None, Token]
 """A locked span as (start, end, token). The end is None for a single key. The token identifies the transaction's entry
 in the range's lock table.
 """
-Locks = dict[bytes | Span, None]
-"""The keys and spans that are locked in one mode, in the order in which they were first locked."""
+Locks = dict[bytes | Span, Token]
+"""The keys and spans that are locked in one mode, with their tokens, in the order in which they were first locked."""
 _Record = TypeVar("_Record")
 NO_TOKEN: Final = Token(b"")
+
+
+def as_spans(locks: Locks) -> list[LockedSpan]:
+    return [
+        (lock, None, token) if isinstance(lock, bytes) else (*lock, token) for lock, token in locks.items()
+    ]
 
 
 class OptimisticPage(NamedTuple):
@@ -99,12 +106,29 @@ class LockFootprint:
         cached = self._tokens.get(descriptor.range_id)
         if cached is not None and cached[0] == descriptor.generation:
             return cached[1]
-        for start, end, token in self.spans:
+        for start, end, token in self.all_locks() if self.exclusive else self.spans:
             reaches_range = start >= descriptor.start if end is None else end > descriptor.start
             if reaches_range and start < descriptor.end:
                 self._tokens[descriptor.range_id] = (descriptor.generation, token)
                 return token
         return NO_TOKEN
+
+    def last_token(self, range_id: RangeId) -> Token:
+        """Return the token that was last used with a range, even if no lock is left under it."""
+        return self._tokens.get(range_id, (0, NO_TOKEN))[1]
+
+    def all_locks(self) -> list[LockedSpan]:
+        """Return all locks on which the attempt relies. Many are listed twice."""
+        return self.spans + as_spans(self.exclusive)
+
+    def with_modes(self) -> Iterator[tuple[LockedSpan, int]]:
+        """Yield the same locks with their modes."""
+        for locked in as_spans(self.exclusive):
+            yield locked, EXCLUSIVE
+        for start, end, token in self.spans:
+            lock = start if end is None else (start, end)
+            if self.exclusive.get(lock) != token or lock in self.shared:
+                yield (start, end, token), SHARED
 
     def add(self, descriptor: RangeDescriptor, token: Token, spans: Iterable[api.Span]) -> None:
         """Record that a range has granted locks on `spans`. `token` identifies the transaction's entry in its lock
@@ -140,21 +164,25 @@ class LockFootprint:
                 return False
         return True
 
+    def position(self) -> LockMark:
+        """Return a mark that is valid only until locks escalate."""
+        return LockMark(len(self.exclusive), len(self.shared), len(self.spans))
+
     def mark(self) -> LockMark:
         """Return how many locks are recorded so far, so that a savepoint can tell which ones were taken after it."""
-        mark = LockMark(len(self.exclusive), len(self.shared), len(self.spans))
+        mark = self.position()
         if self._marks is None:
             self._marks = WeakSet()
         self._marks.add(mark)
         return mark
 
-    def undo_since(self, mark: LockMark, mode: int) -> list[bytes | Span]:
+    def undo_since(self, mark: LockMark, mode: int) -> Locks:
         """Forget that the locks of `mode` since a savepoint have that mode, and return them.
 
         An escalated span is kept if it stands for a lock from before the savepoint, in either mode (rule W2).
         """
         locks, count = (self.exclusive, mark.exclusive) if mode == EXCLUSIVE else (self.shared, mark.shared)
-        undone = [locks.popitem()[0] for _ in range(len(locks) - count)]
+        undone = dict(locks.popitem() for _ in range(len(locks) - count))
         self.cache.clear()
         if escalated := [
             lock for lock in undone if isinstance(lock, tuple) and (*lock, mode) in self._escalated
@@ -162,11 +190,11 @@ class LockFootprint:
             earlier_spans = {(start, end) for start, end, _ in self.spans[: mark.spans]}
             for span in escalated:
                 if span in earlier_spans:
-                    locks[span] = None
+                    locks[span] = undone.pop(span)
                 else:
                     del self._escalated[(*span, mode)]
             self._covered = HeldSpans(self._escalated)
-        return list(filterfalse(locks.__contains__, undone))
+        return undone
 
     # --- escalation
 
@@ -200,18 +228,18 @@ class LockFootprint:
         grants = _Grants(granted)
         self._rewrite_spans(chain(map(grants.replace_span, self.spans), granted))
         locks = self.exclusive if mode == EXCLUSIVE else self.shared
-        replaced, lock_counts = _without_repeats(map(grants.replace_lock, locks))
+        replaced, lock_counts = _without_repeats(map(grants.replace_lock, locks.items()))
         locks.clear()
-        locks.update(dict.fromkeys(replaced))
+        locks.update(replaced)
         for mark in self._marks or ():
             if mode == EXCLUSIVE:
                 mark.exclusive = lock_counts[min(mark.exclusive, len(lock_counts) - 1)]
             else:
                 mark.shared = lock_counts[min(mark.shared, len(lock_counts) - 1)]
         self._escalated = {held: None for held in self._escalated if held[2] != mode or held[:2] in locks}
-        for start, end, _ in granted:
+        for start, end, token in granted:
             assert end is not None
-            locks[start, end] = None
+            locks[start, end] = token
             self._escalated[start, end, mode] = None
         self._covered = HeldSpans(self._escalated)
 
@@ -237,9 +265,10 @@ class _Grants:
         grant = self._around(start, end)
         return grant if grant is not None and grant[2] == token else locked
 
-    def replace_lock(self, lock: bytes | Span) -> bytes | Span:
+    def replace_lock(self, record: tuple[bytes | Span, Token]) -> tuple[bytes | Span, Token]:
+        lock, token = record
         grant = self._around(lock, None) if isinstance(lock, bytes) else self._around(*lock)
-        return lock if grant is None else grant[:2]
+        return (grant[:2], token) if grant is not None and grant[2] == token else record
 
 
 def _without_repeats(records: Iterable[_Record]) -> tuple[list[_Record], list[int]]:

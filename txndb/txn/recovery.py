@@ -69,6 +69,8 @@ async def resolve(
     spans: list[SpanPair],
     resolved: SpanPair,
     deadline_us: int,
+    *,
+    is_from_gateway: bool = False,
 ) -> None:
     """Tell every participant range of a committed transaction to apply its prepared writes at `commit_ts`.
 
@@ -77,7 +79,7 @@ async def resolve(
     """
 
     async def send(key: bytes) -> SpanPair:
-        request = api.Resolve(attempt, commit_ts, [key])
+        request = api.Resolve(attempt, commit_ts, [key], is_from_gateway)
         response = expect(await send_to_key(sender, key, request, deadline_us), api.Resolved)
         return response.start, response.end
 
@@ -87,16 +89,31 @@ async def resolve(
     )
 
 
-async def drop_prepared(sender: Sender, attempt: AttemptId, spans: list[SpanPair], deadline_us: int) -> None:
+async def drop_prepared(
+    sender: Sender,
+    attempt: AttemptId,
+    spans: list[SpanPair],
+    deadline_us: int,
+    *,
+    is_from_gateway: bool = False,
+) -> None:
     """Tell every participant range of an aborted transaction to discard its prepared writes.
 
     This is sent as a `Resolve` request with the commit timestamp 0.
     """
-    await resolve(sender, attempt, Timestamp(0), spans, (b"", b""), deadline_us)
+    await resolve(
+        sender, attempt, Timestamp(0), spans, (b"", b""), deadline_us, is_from_gateway=is_from_gateway
+    )
 
 
 async def ask_outcome(
-    sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us: int, *, force: bool = False
+    sender: Sender,
+    attempt: AttemptId,
+    anchor: bytes,
+    deadline_us: int,
+    *,
+    force: bool = False,
+    is_from_gateway: bool = False,
 ) -> api.Outcome:
     """Return whether a transaction attempt committed, recording the outcome first if there is none yet (M7).
 
@@ -104,7 +121,9 @@ async def ask_outcome(
     ABORTED even then (M8). Raises `UnavailableError` if no quorum answers before the deadline.
     """
     while True:
-        response = await sender.send(anchor, api.Recover(attempt, anchor, force), deadline_us)
+        response = await sender.send(
+            anchor, api.Recover(attempt, anchor, force, is_from_gateway), deadline_us
+        )
         if isinstance(response, api.Undecided):
             commit_ts = await fence(sender, attempt, response.keys, deadline_us)
             if commit_ts is None:

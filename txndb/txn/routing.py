@@ -8,6 +8,7 @@ Invariants:
 1. Cached ranges do not overlap. Of two overlapping descriptors, the one with the higher generation is kept.
 2. Requests are idempotent, so they can be resent. The caller is told whether an earlier copy may have taken effect
    (`Transmissions.ambiguous`), because only the caller knows how that affects its result (rules C2, M7).
+3. No grant is returned that a report to a new leader may have missed. The caller must record it at once (rule Y3).
 
 Every wait ends at `deadline_us`, a time on the monotonic clock.
 """
@@ -40,6 +41,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.resources.limits import STATEMENT_TIMEOUT_US
+from txndb.txn.reported_spans import ReportedSpans
 from txndb.txn.tracing import RANGES_READ
 
 T = TypeVar("T")
@@ -242,6 +244,7 @@ class Sender:
         self.client = client
         self.cache = cache
         self.clock = clock
+        self.reported = ReportedSpans()
         self._loop = asyncio.get_running_loop()
         self._asked_s = -ASK_EVERY_S
         """When the other nodes were last asked for their range descriptors, in seconds on the event loop's clock."""
@@ -316,6 +319,7 @@ class Sender:
                 await self._look_up(key, deadline_us)
                 continue
             node = node_of(route.leader)
+            report_count = self.reported.count
             try:
                 if node == self.client.node:
                     waiter: asyncio.Future[api.Response] = self._loop.create_future()
@@ -341,6 +345,10 @@ class Sender:
                 if transmissions is not None:
                     transmissions.ambiguous = True
                 await self._try_next_replica(route, deadline_us)
+                continue
+            if report_count != self.reported.count and self.reported.voids(report_count, request, response):
+                if transmissions is not None:
+                    transmissions.ambiguous = True
                 continue
             if type(response) not in _CORRECTIONS:
                 route.misses = 0

@@ -135,7 +135,7 @@ TRANSITIONS: Final = (
         sources=(Phase.PREPARING, Phase.DECIDING, Phase.IN_DOUBT),
         target=Phase.DECLINED,
         protocols=_SMALL,
-        cause="A request could not take its locks, or a 1PC found a key that must be absent.",
+        cause="A request could not take its locks, or a 1PC found a key that must be absent or a changed range.",
     ),
     Transition(
         sources=(Phase.DECLINED,),
@@ -227,6 +227,13 @@ class CommitState:
     def may_have_committed(self) -> bool:
         """Whether a request that can commit the transaction has been sent, and the outcome is not known yet."""
         return self.is_in_doubt or self.phase is Phase.DECIDING
+
+    @property
+    def relies_on_locks(self) -> bool:
+        """Whether a running attempt still needs its locks, because it is not yet prepared and validated (rule Y4)."""
+        if self.phase is Phase.DECIDING:
+            return self.protocol is CommitProtocol.ONE_PHASE
+        return self.phase is not Phase.COMMIT_WAIT
 
     @property
     def is_sealed(self) -> bool:

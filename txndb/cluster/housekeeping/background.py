@@ -157,6 +157,12 @@ class BackgroundTasks:
                     self._ask_gateways(replica, leaseholder, now_us, late=late)
                 if leaseholder.state.decisions:
                     self._finish_decisions(replica, now_us)
+                if (
+                    not leaseholder.state.lock_epochs.current
+                    and self._node.version_in_use >= Since.LOCK_RECLAIM
+                ):
+                    leaseholder.start_lock_epochs()
+                    self._node.store.process_outputs(replica)
                 self._close_timestamp(replica, leaseholder)
         self._placement.run_queues(leaders)
 

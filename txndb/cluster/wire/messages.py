@@ -238,6 +238,20 @@ class YieldRefusal(msgspec.Struct, frozen=True, array_like=True, tag=51, gc=Fals
     attempt: AttemptId
 
 
+class Recall(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
+    """Asks a gateway never to reclaim an attempt's locks (rule Y2). Since cluster version 18."""
+
+    range_id: RangeId
+    attempt: AttemptId
+
+
+class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
+    """Acknowledges a `Recall`."""
+
+    range_id: RangeId
+    attempt: AttemptId
+
+
 class SequenceRequest(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """Asks the source of an ordered sequence for values (rule Y11). Since cluster version 18."""
 
@@ -278,6 +292,8 @@ Item = (
     | CallStatus
     | YieldRequest
     | YieldRefusal
+    | Recall
+    | Recalled
     | SequenceRequest
     | SequenceResponse
 )

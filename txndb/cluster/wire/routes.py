@@ -107,6 +107,7 @@ class Routes:
         self._connected: dict[NodeId, None] = {}
         self._hops: dict[NodeId, NodeId] = {}
         self._checks: dict[NodeId, _Check] = {}
+        self._heard_us: dict[NodeId, int] = {}
         self._slow_until_us: dict[NodeId, int] = {}
         self.relays: dict[NodeId, NodeId] = {}
         """The peers that are reached through another member, each with that member."""
@@ -166,6 +167,7 @@ class Routes:
         old_relay = self.relays.pop(peer, NO_ROUTE)
         self._checks.pop(peer, None)
         self.silent.pop(peer, None)
+        self._heard_us.pop(peer, None)
         if self._hops.pop(peer, NO_ROUTE):
             node.on_unreachable(peer)
         if hop not in (NO_ROUTE, peer):
@@ -211,6 +213,7 @@ class Routes:
 
     def on_heard(self, peer: NodeId, hop: NodeId) -> None:
         """Note that a frame of `peer` has arrived from `hop`."""
+        self._heard_us[peer] = self._now_us
         check = self._checks.get(peer)
         if check is not None and not check.needs_answer:
             self._end_silence(peer, check)
@@ -224,6 +227,13 @@ class Routes:
             self._slow_until_us[peer] = self._now_us + SLOW_FOR_US
 
     # -- checks --------------------------------------------------------------------------------------------
+
+    def is_answering(self, peer: NodeId) -> bool:
+        """Return whether a peer has a route, and is not known to be silent."""
+        return peer in self._hops and peer not in self.silent
+
+    def was_heard_lately(self, peer: NodeId) -> bool:
+        return self._now_us - self._heard_us.get(peer, 0) < SILENT_US
 
     def expect(self, peer: NodeId) -> None:
         """Check the route to a peer unless something arrives on it soon."""

@@ -29,12 +29,13 @@ These functions keep no state. They are given the leaseholder's `Parts`, each of
 | `closed_timestamps` | how long timestamps are closed, so that followers can serve historical reads |
 | `commit_wait` | the commits that have applied, but must not be visible yet |
 | `locking` | the requests that wait for locks |
+| `recalls` | the entries that are about to be taken from their gateways |
 | `waits` | all other parked requests |
 | `proposals` | the commands that are proposed and have not applied |
 | `boundaries` | the split or merge in progress |
 | `throttle` | the pause before the next write |
 
-`takeover` fills the lock table when the term begins, and `liveness` finds the locks of gateways that have died. The
+`takeover` and `reclaim` fill the lock table when the term begins, and `liveness` finds the locks of dead gateways. The
 rule ids in comments, such as (T3), are defined in `docs/architecture`.
 """
 

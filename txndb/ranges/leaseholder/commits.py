@@ -50,6 +50,8 @@ def on_one_phase(parts: Parts, request: api.OnePhase, handle: Handle) -> Reply:
     entry = admitted.entry
     commit_ts = admitted.bound
     if commit_ts > request.not_after:
+        if parts.locking.park_until_recalled(attempt, handle, request):
+            return DEFERRED
         parts.locking.end(entry)
         return api.Wounded(reasons.PAST_VALIDITY, request.anchor)
     command = OnePhaseCommand(
@@ -193,7 +195,7 @@ def _find_entry(parts: Parts, request: api.CommitRequest, handle: Handle) -> Loc
         return api.Wounded(reasons.BEING_RESOLVED)
     if entry.state is EntryState.ACTIVE:
         if parts.state.too_old(attempt):  # The command would be rejected when it applies (M6).
-            parts.locking.end(entry)
+            parts.locking.end_refused(entry)
             return api.Wounded(reasons.OUTLIVED_RETENTION)
         return entry
     if isinstance(request, api.Prepare) and _accepts_another_part(parts, entry):
@@ -230,7 +232,7 @@ def complete_prepare(parts: Parts, proposal: Proposal, effect: Effect) -> None:
     if entry.attempt in parts.state.prepares:
         entry.state = EntryState.PREPARED  # Its earlier parts stay prepared until recovery ends them (M7).
     else:
-        parts.locking.end(entry)
+        parts.locking.end_refused(entry)
     reason = reasons.OUTLIVED_RETENTION if effect.outcome is None else reasons.RECOVERED
     parts.proposals.respond(proposal, api.Wounded(reason))
 

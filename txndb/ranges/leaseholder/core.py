@@ -4,7 +4,7 @@ No request is answered from the range's state before the leaseholder serves (L1)
 the request's last effect (L2).
 
 Invariants (checked by `validate`):
-1. A leaseholder that is STARTING has no locks. Only one that is SERVING or FROZEN has proposals or commit waits.
+1. A leaseholder that is STARTING has no locks. Only one that is `serving` has proposals or commit waits.
 2. A pending split or merge is a proposal in flight.
 3. Every committing lock entry has something that will advance it: a PROPOSED entry has a proposal (C3), a PREPARED
    entry has a prepare record or a proposal, and a COMMITTING entry is in commit wait.
@@ -14,17 +14,19 @@ Invariants (checked by `validate`):
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from txndb.clock import Clock
-from txndb.errors import InternalError, TxndbError, UnavailableError, reasons
-from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
+from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.primitives.ids import AttemptId, NodeId, Timestamp, make_timestamp
 from txndb.ranges import api
+from txndb.ranges.command import RevokeLocksCommand
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.handover import HANDOVER_LOCKS_MAX, cut_into_pieces, encode_announcement, encode_handover
-from txndb.ranges.leaseholder import commits, liveness, splits, takeover
+from txndb.ranges.leaseholder import commits, liveness, reclaim, splits, takeover
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
 from txndb.ranges.leaseholder.commit_wait import CommitWait
@@ -32,13 +34,14 @@ from txndb.ranges.leaseholder.dispatch import COMPLETIONS, HANDLERS, acknowledge
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.leaseholder.proposals import Leadership, Proposal, Proposals
+from txndb.ranges.leaseholder.recalls import Purpose, Recalls
 from txndb.ranges.leaseholder.replies import DEFERRED, respond
 from txndb.ranges.leaseholder.throttle import WriteThrottle
 from txndb.ranges.leaseholder.timestamps import CLOCK_POLL_US, CLOCK_WAIT_MAX_US, Timestamps
-from txndb.ranges.leaseholder.waits import LEASE_POLL_US, Parked, Waits
+from txndb.ranges.leaseholder.waits import LEASE_POLL_US, RECLAIM, Parked, Waits
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.meter import Meter
-from txndb.ranges.outputs import Handle, Handover, OfferLocks, Outbox, SendResponse, WakeIn
+from txndb.ranges.outputs import AskForLocks, Handle, Handover, OfferLocks, Outbox, SendResponse, WakeIn
 from txndb.ranges.pacing import ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
@@ -49,18 +52,25 @@ REDISPATCH_US_MAX: Final = 20_000
 """The longest time spent on resuming waiting requests before other work gets a turn."""
 LONG_US: Final = 3_000_000
 """The age from which a transaction that holds span locks counts as long-running (`has_long_transaction`)."""
+_NEED_NO_LOCKS: Final = frozenset(
+    {api.SnapshotGet, api.SnapshotScan, api.ReadIndex, api.ReadChanges, api.Describe, api.FindInDoubt}
+)
 
 
 class Phase(enum.Enum):
     """The stages of a leaseholder's term.
 
-    STARTING -> SERVING -> FROZEN -> TRANSFERRED
-       |           |
-       +-----------+-----> STOPPED
+    STARTING -> RECLAIMING -> SERVING -> FROZEN -> TRANSFERRED
+       |           |             |
+       +-----------+-------------+-----> STOPPED
+
+    A lease transfer may also begin while it is RECLAIMING.
     """
 
     STARTING = enum.auto()
     """Requests are parked until the term's first entry has applied and the clock allows serving (L1)."""
+    RECLAIMING = enum.auto()
+    """Only snapshot reads are served, until the table has every lock that a gateway could still reclaim (Y1)."""
     SERVING = enum.auto()
     FROZEN = enum.auto()
     """A lease transfer has begun. New requests are redirected, but proposed commands still complete (L4)."""
@@ -100,7 +110,18 @@ class Leaseholder:
         self._proposals = Proposals(leadership, term, out)
         self._timestamps = Timestamps(clock, state, self._waits)
         self._throttle = WriteThrottle(clock.source, self._waits)
+        self._recalls = Recalls(
+            state=state,
+            locks=self.locks,
+            proposals=self._proposals,
+            waits=self._waits,
+            time=clock.source,
+            out=out,
+        )
+        self._left_out: list[LockEntry] | None = None
+        """The entries that the table did not take at the start of the term. It is None until the reports arrive."""
         self._locking = Locking(
+            recalls=self._recalls,
             locks=self.locks,
             waits=self._waits,
             time=self.clock.source,
@@ -140,9 +161,10 @@ class Leaseholder:
     # -- the beginning and the end of the term ---------------------------------------------------------------
 
     def _enter(self, phase: Phase) -> None:
-        """Change the phase. The two flags derived from it are stored, because every request reads them."""
+        """Change the phase. The flags derived from it are stored, because every request reads them."""
         self.phase = phase
-        self.serving = phase in (Phase.SERVING, Phase.FROZEN)
+        self.serving = phase in (Phase.RECLAIMING, Phase.SERVING, Phase.FROZEN)
+        self.is_reclaiming = phase is Phase.RECLAIMING
         self.frozen = phase in (Phase.FROZEN, Phase.TRANSFERRED)
 
     def maybe_serve(self, handover: Handover | None) -> bool:
@@ -159,18 +181,50 @@ class Leaseholder:
         if wait_us > 0:
             self._out.append(WakeIn(wait_us))
             return False
+        self.locks.epochs = self.state.lock_epochs
         if handover is not None and handover.fits(self.state.descriptor):
             self._timestamps.record_read(handover.read_ts)
             if handover.table is not None:
                 self.locks.take_over(handover.table)
-            takeover.restore_locks(self.state, self.locks, self._commit_wait, handover.entries)
+            self._leave_out(
+                takeover.restore_locks(self.state, self.locks, self._commit_wait, handover.entries)
+            )
         else:
             takeover.restore_locks(self.state, self.locks, self._commit_wait, handed=[])
             self._timestamps.record_read(self._timestamps.highest_earlier_read())
+            if self.locks.epochs.current and self.state.freeze is None:
+                self._out.append(AskForLocks())
+            else:  # No token can be reclaimed in epoch 0, and a range freezes only without locks.
+                self._leave_out([])
         self._timestamps.record_read(self.state.closed_ts)
-        self._enter(Phase.SERVING)
+        self._enter(Phase.RECLAIMING)
+        self._maybe_end_reclaim()
         self._redispatch(self._waits.take_for_lease())
         return True
+
+    def on_reports(self, reports: Mapping[NodeId, list[LockEntry]]) -> None:
+        """Restore the locks of the gateways that have answered in full, and revoke the tokens of all others (Y1)."""
+        if self.is_reclaiming and self._left_out is None:
+            self._recalls.revoke_all_but(reports)
+            self._leave_out(reclaim.restore_reported(self.state, self.locks, chain(*reports.values())))
+
+    def _leave_out(self, entries: list[LockEntry]) -> None:
+        self._left_out = [entry for entry in entries if not self.locks.may_take(entry)]
+        for entry in self._left_out:
+            self._recalls.recall(entry, Purpose.LEFT_OUT, self._maybe_end_reclaim)
+
+    def _maybe_end_reclaim(self) -> None:
+        if not self.is_reclaiming or self._left_out is None or self._recalls.is_revoking_all:
+            return
+        if all(map(self.locks.may_take, self._left_out)):
+            self._left_out.clear()
+            self._enter(Phase.SERVING)
+            self._locking.wake_waiters_for(RECLAIM)
+
+    def start_lock_epochs(self) -> None:
+        """Leave epoch 0, because the cluster version allows it."""
+        if self.may_change():
+            self._recalls.revoke_all_but(())
 
     def _serving_delay_us(self) -> int:
         """Return how long a new leader must wait until all applied commits lie in the past (L1)."""
@@ -184,6 +238,10 @@ class Leaseholder:
 
         More than `locks_max` locks are only announced, and offered in pieces.
         """
+        if self.is_reclaiming:
+            self._enter(
+                Phase.FROZEN
+            )  # The table is incomplete, so the next leader must ask the gateways itself.
         if self.phase is not Phase.SERVING:
             return b""
         self._enter(Phase.FROZEN)
@@ -218,6 +276,9 @@ class Leaseholder:
             return None
         if not self._leadership.clock_trusted():
             self._waits.for_lease_renewal(handle, request)
+            return None
+        if self.is_reclaiming and type(request) not in _NEED_NO_LOCKS:
+            self._waits.for_attempt(RECLAIM, handle, request)
             return None
         try:
             reply = HANDLERS[type(request)](self._parts, request, handle)
@@ -295,6 +356,16 @@ class Leaseholder:
         if self.phase is Phase.SERVING:
             self._locking.on_yield_refusal(attempt)
 
+    def on_recalled(self, attempt: AttemptId) -> None:
+        """Handle a gateway's acknowledgement of a recall (Y2)."""
+        if self.serving:
+            self._recalls.on_acknowledged(attempt)
+
+    def on_silent_gateway(self, gateway: NodeId) -> None:
+        """Revoke the tokens of a gateway that a recall cannot reach."""
+        if self.serving and not self.frozen:
+            self._recalls.on_silent(gateway)
+
     # -- applied entries -------------------------------------------------------------------------------------
 
     def on_applied(self, effect: Effect) -> None:
@@ -306,7 +377,10 @@ class Leaseholder:
             return
         if proposal is self._boundaries.pending_merge:
             self._boundaries.end_merge()
-        if effect.verdict is Verdict.OTHER_GENERATION:
+        if type(proposal.command) is RevokeLocksCommand:
+            self._recalls.on_revocation(proposal.command, is_applied=effect.verdict is Verdict.APPLIED)
+            self._maybe_end_reclaim()
+        elif effect.verdict is Verdict.OTHER_GENERATION:
             self._on_rejected(proposal)
         else:
             COMPLETIONS.get(type(proposal.command), acknowledge)(self._parts, proposal, effect)
@@ -404,8 +478,7 @@ class Leaseholder:
         """
         entry = self.locks.entries.get(attempt)
         if entry is not None and entry.state is EntryState.ACTIVE:
-            self.locks.note_loss(entry, api.Wounded(reasons.DROPPED))
-            self._locking.end(entry)
+            self._locking.drop(entry)
             return None
         if attempt in self._proposals.by_attempt:
             return None
@@ -435,6 +508,7 @@ class Leaseholder:
         """Whether nothing is locked, proposed or waited for."""
         return (
             self.serving
+            and not self.is_reclaiming
             and self.state.freeze is None
             and not self.locks.entries
             and not self._proposals.by_index

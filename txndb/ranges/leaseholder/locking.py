@@ -16,6 +16,7 @@ from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.contention import ContentionLog
 from txndb.ranges.deadlocks import Deadlocks
+from txndb.ranges.leaseholder.recalls import Purpose, Recalls
 from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import EXCLUSIVE, Item
 from txndb.ranges.locks import EntryState, LockEntry, LockRequest, LockTable, Waiter
@@ -36,6 +37,7 @@ class Locking:
         out: Outbox,
         redispatch: Callable[[Sequence[Parked]], None],
         contention: ContentionLog,
+        recalls: Recalls,
     ) -> None:
         self._locks = locks
         self._waits = waits
@@ -43,6 +45,7 @@ class Locking:
         self._out = out
         self._redispatch = redispatch
         self._contention = contention
+        self._recalls = recalls
         self._deadlocks = Deadlocks(locks, out)
         self._readers = Readers(locks, out)
 
@@ -65,7 +68,7 @@ class Locking:
             return None
         if not entry.heard_us:
             entry.heard_us = self._time.monotonic_us()
-            if entry.downgrade_number is not None:  # The entry is new, and was not handed over.
+            if entry.is_started_here:
                 entry.no_wound = no_wound
         has_begun_writing = entry.yield_policy and not yield_policy
         entry.yield_policy = yield_policy
@@ -171,6 +174,33 @@ class Locking:
         if self._waits.by_attempt:
             self.wake_waiters_for(entry.attempt)
 
+    def drop(self, entry: LockEntry) -> None:
+        """End an ACTIVE entry whose gateway has died or forgotten it, as soon as it cannot come back (K5, Y2)."""
+        if entry.state is not EntryState.ACTIVE:
+            return
+        if self._locks.may_take(entry) or self._locks.passes_on(entry):
+            self._locks.note_loss(entry, api.Wounded(reasons.DROPPED))
+            self.end(entry)
+        else:
+            self._recalls.recall(entry, Purpose.DROP, partial(self.drop, entry))
+
+    def end_refused(self, entry: LockEntry) -> None:
+        """End an entry whose commit the log has refused for good. If it could come back, its gateway ends it (Y2)."""
+        if self._locks.may_take(entry):
+            self.end(entry)
+        else:
+            self._locks.reactivate(entry)
+            self.drain()
+
+    def park_until_recalled(self, attempt: AttemptId, handle: Handle, request: api.Request) -> bool:
+        """Park a request that would end an attempt's entry against its gateway's will, if rule Y2 demands that."""
+        entry = self._locks.entries.get(attempt)
+        if entry is None or self._locks.may_take(entry):
+            return False
+        self._recalls.recall(entry, Purpose.REQUEST, partial(self.wake_waiters_for, attempt))
+        self._waits.for_attempt(attempt, handle, request)
+        return True
+
     # -- waiting requests ------------------------------------------------------------------------------------
 
     def drain(self) -> None:
@@ -178,9 +208,7 @@ class Locking:
         locks = self._locks
         while locks.wounded or locks.granted or locks.spared:
             if locks.spared:
-                now_us = self._time.monotonic_us()
-                self._readers.ask_spared(now_us)
-                self._waits.add_deadline(now_us + ASK_AGAIN_US)
+                self._ask_spared()
             wounded = locks.wounded
             locks.wounded = []
             granted = locks.granted
@@ -194,6 +222,25 @@ class Locking:
                 self._respond(waiters, response)
                 self._out.append(NotifyWounded(entry, response))
             self._redispatch([waiter.parked for waiter in granted])
+
+    def _ask_spared(self) -> None:
+        now_us = self._time.monotonic_us()
+        for holder, (waiter, key) in self._locks.spared.items():
+            if holder.yield_policy:
+                self._readers.ask_spared(holder, waiter, key, now_us)
+                self._waits.add_deadline(now_us + ASK_AGAIN_US)
+            elif not self._locks.may_take(holder):
+                self._recalls.recall(
+                    holder, Purpose.WOUND, partial(self._wound_recalled, holder, waiter, key)
+                )
+        self._locks.spared.clear()
+
+    def _wound_recalled(self, holder: LockEntry, waiter: Waiter, key: bytes) -> None:
+        locks = self._locks
+        if waiter in locks.queue and waiter.entry.may_wound(holder) and holder in locks.holders(waiter):
+            locks.wound_or_spare(holder, waiter, key)
+        locks.pump()
+        self.drain()
 
     def wake_waiters_for(self, attempt: AttemptId) -> None:
         """Dispatch the requests that waited for this attempt to end, or for its proposal to apply."""
@@ -231,9 +278,13 @@ class Locking:
     def check_deadlocks(self, now_us: int) -> int:
         """Send due deadlock probes, and let requests that have waited out their grace period wound younger holders.
 
-        This also repeats the requests to yield. Return when to check again, or 0. The caller must then call `drain`.
+        This also repeats recalls and requests to yield. Return when to check again, or 0. Then call `drain`.
         """
-        checks_us = (self._deadlocks.on_time(now_us), self._readers.on_time(now_us))
+        checks_us = (
+            self._deadlocks.on_time(now_us),
+            self._readers.on_time(now_us),
+            self._recalls.on_time(now_us),
+        )
         return min(filter(None, checks_us), default=0)
 
     def fail_overdue(self, now_us: int) -> int:

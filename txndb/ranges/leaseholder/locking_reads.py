@@ -199,15 +199,16 @@ def on_release(parts: Parts, request: api.Release, handle: Handle) -> Reply:
 
 
 def on_downgrade_locks(parts: Parts, request: api.DowngradeLocks, handle: Handle) -> Reply:
-    """Downgrade or release some of a transaction's locks. Keys that a split has moved away stay locked.
+    """Downgrade or release some of a transaction's locks.
 
-    The response is never `Moved`, because this range must record the request's sequence number in order to ignore
-    delayed duplicates.
+    The request takes effect even if the response is `Moved`, because this range must record its sequence number in
+    order to ignore delayed duplicates.
     """
     entry = parts.locks.find(request.txn.attempt, request.token)
     if entry is not None:
         parts.locks.downgrade(entry, request)
-    return api.Ok()
+    moved = parts.boundaries.check_keys(request.shared + request.freed)
+    return moved or parts.boundaries.check_locked_spans([span[:2] for span in request.spans]) or api.Ok()
 
 
 def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) -> Reply:

@@ -60,4 +60,5 @@ def on_merge(parts: Parts, request: api.Merge, handle: Handle) -> Reply:
 def complete_merge(parts: Parts, proposal: Proposal, effect: Effect) -> None:
     # Nothing may be written below a read that the right range has served (R2).
     parts.timestamps.record_read(effect.read_ts)
+    parts.locks.epochs = parts.state.lock_epochs
     parts.proposals.respond(proposal, api.Ok())

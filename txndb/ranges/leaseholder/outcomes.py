@@ -65,6 +65,8 @@ def on_decide(parts: Parts, request: api.Decide, handle: Handle) -> Reply:
         return parts.waits.for_attempt(attempt, handle, request)
     if parts.timestamps.park_if_future(request.at, handle, request):
         return DEFERRED
+    if not request.is_from_gateway and parts.locking.park_until_recalled(attempt, handle, request):
+        return DEFERRED
     command = DecideCommand(
         term=parts.proposals.term,
         generation=parts.state.descriptor.generation,
@@ -90,6 +92,8 @@ def on_recover(parts: Parts, request: api.Recover, handle: Handle) -> Reply:
         return _unknown_outcome()
     if not request.force and (prepared := parts.state.undecided(attempt)) is not None:
         return api.Undecided(prepared.txn, prepared.listed_keys)
+    if not request.is_from_gateway and parts.locking.park_until_recalled(attempt, handle, request):
+        return DEFERRED
     command = AbortCommand(
         term=parts.proposals.term,
         generation=parts.state.descriptor.generation,
@@ -113,7 +117,7 @@ def complete(parts: Parts, proposal: Proposal, effect: Effect) -> None:
     record = effect.outcome
     if record is None:
         if entry is not None and entry.state is EntryState.PROPOSED:
-            parts.locking.end(entry)
+            parts.locking.end_refused(entry)
         if effect.verdict is Verdict.NO_RECORD:
             parts.proposals.respond(proposal, api.Wounded(reasons.ANCHOR_PREPARE_GONE))
         else:

@@ -27,6 +27,8 @@ def on_resolve(parts: Parts, request: api.Resolve, handle: Handle) -> Reply:
         return parts.waits.for_descriptor(handle, request)
     if attempt in parts.proposals.by_attempt:
         return parts.waits.for_attempt(attempt, handle, request)
+    if not request.is_from_gateway and parts.locking.park_until_recalled(attempt, handle, request):
+        return DEFERRED
     entry = parts.locks.entries.get(attempt)
     if attempt not in parts.state.prepares:
         if entry is not None and entry.state is EntryState.COMMITTING:

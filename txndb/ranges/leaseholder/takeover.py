@@ -1,7 +1,7 @@
 """Fills the lock table of a new leaseholder.
 
-The writes of prepared transactions are always locked again, from their replicated records (L1). All other locks are
-lost, unless they were handed over in a lease transfer (L4) or by a split on the same node (R1).
+The writes of prepared transactions are always locked again, from their replicated records (L1). Other locks are
+handed over in a lease transfer (L4) or by a split on the same node (R1), or else their gateways `reclaim` them.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ from txndb.ranges.state import RangeState
 
 def restore_locks(
     state: RangeState, locks: LockTable, commit_wait: CommitWait, handed: list[LockEntry]
-) -> None:
-    """Fill a new lock table from the prepare records, and from the entries that were handed over."""
+) -> list[LockEntry]:
+    """Fill a new lock table from the prepare records, and from the entries that were handed over.
+
+    Return the entries that were left out, which must be recalled (Y2).
+    """
     _lock_prepared_writes(state, locks, skip={entry.attempt for entry in handed})
-    for entry in handed:
-        _adopt(state, locks, commit_wait, entry)
+    return [entry for entry in handed if not _adopt(state, locks, commit_wait, entry)]
 
 
 def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[AttemptId]) -> None:
@@ -33,8 +35,8 @@ def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[Attempt
             locks.adopt_prepared(record.txn, record.bound, sorted(record.known_keys()))
 
 
-def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> None:
-    """Add a handed-over lock entry to the table under its old token, so that its transaction can continue.
+def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> bool:
+    """Add a handed-over lock entry to the table under its old token, and return False if its locks are dropped.
 
     The log may have advanced since the handover, so the entry's state is corrected from the prepare records.
     """
@@ -45,10 +47,12 @@ def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: 
         entry.writes = dict.fromkeys(record.known_keys())
     elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
         # The attempt has an outcome by now, or its proposal was lost. Only a successor still needs its locks.
-        if entry.successor is not None:
+        passes_on = locks.passes_on(entry)
+        if passes_on:
             locks.adopt(entry)
         locks.release(entry)
-        return
+        return passes_on
     locks.adopt(entry)
     if entry.state is EntryState.COMMITTING:
         commit_wait.finish_when_past(entry.bound, entry, [], api.Ok())
+    return True

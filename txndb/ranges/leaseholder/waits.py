@@ -27,6 +27,8 @@ from txndb.ranges.outputs import Handle, Outbox, WakeIn
 from txndb.resources.limits import PARKED_US
 
 LEASE_POLL_US: Final = 50_000
+RECLAIM: Final = AttemptId(b"")
+"""Requests wait for the end of a reclaim as for an attempt with this id."""
 
 Parked = tuple[Handle, api.Request]
 
@@ -101,6 +103,7 @@ class Waits:
             **{parked[0]: "lease wait" for _, parked in self.awaiting_lease},
             **{parked[0]: "split wait" for parked in self._for_descriptor},
             **{parked[0]: "writer wait" for waiting in self.by_attempt.values() for _, parked in waiting},
+            **{parked[0]: "lease wait" for _, parked in self.by_attempt.get(RECLAIM, ())},
             **{parked[0]: "clock wait" for _, _, parked in self._delayed},
         }
 

@@ -26,6 +26,7 @@ from txndb.ranges.command import (
     OutcomeGcCommand,
     PrepareCommand,
     ResolveCommand,
+    RevokeLocksCommand,
     SetMergeableCommand,
     SettleCommand,
     SplitCommand,
@@ -68,6 +69,7 @@ _HANDLERS = dict(
         _route(MergeCommand, splits_merges.apply_merge),
         _route(SetMergeableCommand, splits_merges.apply_set_mergeable),
         _route(CloseCommand, maintenance.apply_close),
+        _route(RevokeLocksCommand, maintenance.apply_revoke_locks),
         _route(ChecksumCommand, maintenance.apply_checksum),
     ]
 )

@@ -54,6 +54,7 @@ class RangeState:
         self.gc_threshold = settings.gc_threshold
         self.closed_ts = settings.closed_ts
         self.freeze = settings.freeze
+        self.lock_epochs = settings.lock_epochs
         self.applied_index = applied.index
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
@@ -124,10 +125,15 @@ class RangeState:
         self.size_bytes += size_bytes
         self.sketch.unplaced_bytes += size_bytes
 
-    def _settings(self) -> RangeSettings:
+    def _settings(self) -> tuple[object, ...]:
         return RangeSettings(
-            self.descriptor, self.outcome_gc_ts, self.gc_threshold, self.closed_ts, self.freeze
-        )
+            self.descriptor,
+            self.outcome_gc_ts,
+            self.gc_threshold,
+            self.closed_ts,
+            self.freeze,
+            self.lock_epochs,
+        ).stored_fields()
 
     def put_settings(self, batch: WriteBatch) -> None:
         batch.put(keys.settings_key(self.range_id), encode_record(self._settings()))

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from txndb.primitives.ids import RangeId, ReplicaId, Timestamp
 from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lock_epochs import NO_EPOCHS, LockEpochs
 from txndb.ranges.state.records import (
     Applied,
     RangeSettings,
@@ -24,12 +25,18 @@ RAFT_INITIAL_TERM = 5
 
 
 def bootstrap_batch(
-    batch: WriteBatch, descriptor: RangeDescriptor, replica_id: ReplicaId, max_applied_ts: Timestamp
+    batch: WriteBatch,
+    descriptor: RangeDescriptor,
+    replica_id: ReplicaId,
+    max_applied_ts: Timestamp,
+    lock_epochs: LockEpochs = NO_EPOCHS,
 ) -> None:
     """Add a brand-new range's state to a batch (bootstrap)."""
     batch.put(
         keys.settings_key(descriptor.range_id),
-        encode_record(RangeSettings(descriptor, Timestamp(0), Timestamp(0))),
+        encode_record(
+            RangeSettings(descriptor, Timestamp(0), Timestamp(0), lock_epochs=lock_epochs).stored_fields()
+        ),
     )
     applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, max_applied_ts)
     batch.put(keys.applied_key(descriptor.range_id), encode_record(applied))

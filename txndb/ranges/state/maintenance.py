@@ -9,7 +9,14 @@ from txndb.encoding.keys import data_span
 from txndb.primitives.ids import AttemptId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
-from txndb.ranges.command import ChecksumCommand, ClearCommand, CloseCommand, GcCommand, OutcomeGcCommand
+from txndb.ranges.command import (
+    ChecksumCommand,
+    ClearCommand,
+    CloseCommand,
+    GcCommand,
+    OutcomeGcCommand,
+    RevokeLocksCommand,
+)
 from txndb.ranges.sizes import SizeSketch
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
@@ -106,3 +113,12 @@ def _outcomes_from(
                 break
             young_anchor = key[:-16]
         start = seek
+
+
+def apply_revoke_locks(
+    state: RangeState, batch: WriteBatch, entry: Entry, command: RevokeLocksCommand
+) -> Effect:
+    revoke = state.lock_epochs.revoking_all_but if command.revokes_others else state.lock_epochs.revoking
+    state.lock_epochs = revoke(command.gateways, command.generation)
+    state.put_settings(batch)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)

@@ -8,6 +8,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.ranges.api import TxnMeta, Write
 from txndb.ranges.command import FreezeCommand
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lock_epochs import NO_EPOCHS, LockEpochs
 
 UNBOUNDED = TIMESTAMP_MAX
 """The lower bound on the commit timestamp of a large transaction that is still preparing its writes.
@@ -76,6 +77,12 @@ class RangeSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     gc_threshold: Timestamp
     closed_ts: Timestamp = Timestamp(0)
     freeze: FreezeCommand | None = None
+    lock_epochs: LockEpochs = NO_EPOCHS
+
+    def stored_fields(self) -> tuple[object, ...]:
+        """Return what to encode. In epoch 0, that is the same as in releases before cluster version 18."""
+        fields = msgspec.structs.astuple(self)
+        return fields if self.lock_epochs.current else fields[:-1]
 
 
 class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False):

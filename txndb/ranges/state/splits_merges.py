@@ -65,8 +65,10 @@ def _put_right_half(
 
     It inherits the highest written timestamp, so that its writes go above all existing versions (T4).
     """
-    settings = RangeSettings(right, state.outcome_gc_ts, state.gc_threshold, state.closed_ts)
-    batch.put(keys.settings_key(right.range_id), encode_record(settings))
+    settings = RangeSettings(
+        right, state.outcome_gc_ts, state.gc_threshold, state.closed_ts, lock_epochs=state.lock_epochs
+    )
+    batch.put(keys.settings_key(right.range_id), encode_record(settings.stored_fields()))
     applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, state.max_applied_ts)
     batch.put(keys.applied_key(right.range_id), encode_record(applied))
     batch.put(keys.replica_key(right.range_id), replica_id.to_bytes(8, "big"))
@@ -142,6 +144,7 @@ def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: Mer
         neighbour=right.neighbour or FIRST_NEIGHBOUR,
         merged_id_max=max(left.merged_id_max, right.merged_id_max, right.range_id),
     )
+    state.lock_epochs = state.lock_epochs.merged_with(other.lock_epochs, merged.generation)
     state.set_descriptor(batch, merged)
     # What was cached for these keys before a split is out of date.
     state.pages.on_writes(right.start, right.end)

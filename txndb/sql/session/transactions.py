@@ -131,6 +131,8 @@ class Transactions:
             settings=self.context.settings.values,
         )
         block.counts = self.context.services.statements.transactions[self.context.info.database_id]
+        if block.txn is not None:
+            block.txn.allow_reclaim()
         block.writes_refused = needs_snapshot_per_statement
         block.set_isolation(level, self.context.info.postgres)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)

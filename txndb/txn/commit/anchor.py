@@ -10,6 +10,7 @@ import asyncio
 
 from txndb.errors import OutcomeUnknownError, TxndbError, UnavailableError, reasons
 from txndb.ranges import api
+from txndb.releases.versions import Since
 from txndb.txn import recovery
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.signals import LocksNotTaken, key_exists
@@ -55,6 +56,8 @@ class AnchorClient:
                 raise RangeMoved
             if isinstance(response, api.Wounded):
                 raise self._attempt.fail(response.reason, response.key, response.winner)
+        elif isinstance(response, api.Moved) and self._gateway.version_in_use >= Since.LOCK_RECLAIM:
+            raise LocksNotTaken  # Unless an earlier copy has committed the attempt, a successor can.
         return await self._outcome_after(response)
 
     async def decide(self, request: api.Decide) -> api.Outcome:
@@ -130,11 +133,18 @@ class AnchorClient:
         sender = self._gateway.sender
         attempt = self._attempt
         state = attempt.state
+        if attempt.successor is None:
+            attempt.reclaims_locks = False  # The abort releases them (Y3).
         # The gateway may abort a parallel commit until it has seen all prepares succeed (M8).
         force = state.protocol is CommitProtocol.PARALLEL and state.phase is not Phase.COMMIT_WAIT
         try:
             return await recovery.ask_outcome(
-                sender, attempt.meta.attempt, self._key, sender.deadline_us(), force=force
+                sender,
+                attempt.meta.attempt,
+                self._key,
+                sender.deadline_us(),
+                force=force,
+                is_from_gateway=True,
             )
         except TxndbError as error:
             state.enter(Phase.UNKNOWN)

@@ -107,7 +107,13 @@ class Cleanup:
         attempt_id = self._attempt.meta.attempt
         resolved = (outcome.start, outcome.end)
         await recovery.resolve(
-            self._sender, attempt_id, outcome.at, self._participants.sent, resolved, deadline_us
+            self._sender,
+            attempt_id,
+            outcome.at,
+            self._participants.sent,
+            resolved,
+            deadline_us,
+            is_from_gateway=True,
         )
         await compat.forget_decision(self._gateway, attempt_id, self._write_set.anchor, deadline_us)
 
@@ -118,6 +124,10 @@ class Cleanup:
     async def _drop_prepared(self) -> None:
         deadline_us = self._sender.deadline_us(TIMEOUT_US)
         attempt_id = self._attempt.meta.attempt
-        outcome = await recovery.ask_outcome(self._sender, attempt_id, self._write_set.anchor, deadline_us)
+        outcome = await recovery.ask_outcome(
+            self._sender, attempt_id, self._write_set.anchor, deadline_us, is_from_gateway=True
+        )
         if outcome.status == api.OutcomeStatus.ABORTED:
-            await recovery.drop_prepared(self._sender, attempt_id, self._participants.sent, deadline_us)
+            await recovery.drop_prepared(
+                self._sender, attempt_id, self._participants.sent, deadline_us, is_from_gateway=True
+            )

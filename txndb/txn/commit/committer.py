@@ -148,6 +148,7 @@ class Committer:
         self._state = locker.attempt.state
         self._write_set = write_set
         self._is_batch = is_batch
+        self._attempt.anchor = write_set.anchor
         self._begin()
 
     def _begin(self) -> None:
@@ -165,10 +166,12 @@ class Committer:
                 await self._defer_locks()
             else:
                 await self._take_locks()
-            try:
-                outcome = await self._run_protocol()
-            except LocksNotTaken:
-                outcome = await self._restart()
+            outcome = None
+            while outcome is None:
+                try:
+                    outcome = await self._run_protocol()
+                except LocksNotTaken:
+                    outcome = await self._restart()
         except OutcomeUnknownError:
             raise
         except (TxndbError, asyncio.CancelledError) as error:
@@ -210,8 +213,8 @@ class Committer:
                 )
         write_set.unlocked_keys = self._attempt.footprint.not_exclusive(write_set.keys)
 
-    async def _restart(self) -> api.Outcome:
-        """Commit again under a new attempt id, after a commit request found a key locked. Return the outcome.
+    async def _restart(self) -> api.Outcome | None:
+        """Get ready to commit again under a new attempt id, after a commit request was declined.
 
         The old attempt is aborted first, and its locks pass to the new one. If a delayed duplicate has committed the
         old attempt after all, its outcome is returned instead.
@@ -227,13 +230,15 @@ class Committer:
         self._state.enter(Phase.RESTARTING)
         self._anchor.raise_deferred_cancellation()
         spans = self._participants.sent or [(key, key) for key in self._write_set.keys]
-        await recovery.drop_prepared(sender, attempt.meta.attempt, spans, sender.deadline_us())
+        await recovery.drop_prepared(
+            sender, attempt.meta.attempt, spans, sender.deadline_us(), is_from_gateway=True
+        )
         await held_locks.release(sender, attempt, self._write_set.keys)
 
         self._continue_as(successor)
         self._begin()
         await self._take_locks()
-        return await self._run_protocol()
+        return None
 
     async def _renew(self, age_us: int) -> None:
         """Continue under a new attempt id, or fail if the transaction has exceeded the limit on its duration.
@@ -255,14 +260,22 @@ class Committer:
     async def _name_successor(self) -> api.TxnMeta:
         """Choose the id of the attempt that inherits this one's locks, and tell the leaseholders."""
         gateway = self._gateway
-        successor = replace(self._attempt.meta, attempt=new_attempt_id(gateway, gateway.clock.now()))
-        await held_locks.transfer(gateway.sender, self._attempt, successor)
+        attempt = self._attempt
+        successor = replace(attempt.meta, attempt=new_attempt_id(gateway, gateway.clock.now()))
+        attempt.successor = successor
+        attempt.other_ids += (attempt.meta.attempt, successor.attempt)
+        try:
+            await held_locks.transfer(gateway.sender, attempt, successor)
+        except BaseException:
+            attempt.reclaims_locks = False  # An abort releases the locks in the ranges that were not told.
+            raise
         return successor
 
     def _continue_as(self, successor: api.TxnMeta) -> None:
         attempt = self._attempt
         self._gateway.unregister(attempt)
         attempt.meta = successor
+        attempt.successor = None
         attempt.footprint.forget_empty_entries()  # Only the entries with locks have passed to the successor.
         self._gateway.register(attempt)
 

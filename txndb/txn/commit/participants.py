@@ -197,5 +197,9 @@ class Participants:
     def decision(self, commit_ts: Timestamp) -> api.Decide:
         """Return the `Decide` request that records the commit and lists all prepared key spans (rule M5)."""
         return api.Decide(
-            self._attempt.meta, self._write_set.anchor, commit_ts, recovery.flatten(self.prepared)
+            self._attempt.meta,
+            self._write_set.anchor,
+            commit_ts,
+            recovery.flatten(self.prepared),
+            is_from_gateway=True,
         )

@@ -82,7 +82,10 @@ async def _escalate(sender: Sender, attempt: Attempt) -> None:
         granted: list[LockedSpan] = []
         send = partial(_escalate_in_range, sender, attempt, mode, granted)
         spans: list[LockedSpan] = [(start, end, NO_TOKEN) for start, end in indexes]
+        report_count = sender.reported.count
         await split_and_send(sender, spans, split_locks, send)
+        if any(sender.reported.overlap(report_count, *index) for index in indexes):
+            return  # A new leader has got the locks as they were before (Y3).
         if granted:
             footprint.replace_by_spans(granted, mode)
             footprint.escalated_indexes.update((index, mode) for index in indexes)

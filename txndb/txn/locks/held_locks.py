@@ -93,7 +93,12 @@ async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> 
         unless_moved(await sender.send(request.start, request, deadline_us))
 
     await split_and_send(
-        sender, attempt.footprint.spans, split_locks, send, deadline_us=deadline_us, concurrent_if=always
+        sender,
+        attempt.footprint.all_locks(),
+        split_locks,
+        send,
+        deadline_us=deadline_us,
+        concurrent_if=always,
     )
 
 

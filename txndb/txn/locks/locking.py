@@ -143,11 +143,11 @@ class Locker:
         if granted is None:
             return None
         self.record_spans(descriptor, granted.token, zip(keys + existence_keys, repeat(None)))
-        self.record_mode(locked_keys, mode)
+        self.record_mode(granted.token, locked_keys, mode)
         self.record_version(granted.newest)
         cache.add(zip(locked_keys, granted.values, strict=True), granted.newest)
         if existence_keys:
-            self.record_mode(existence_keys, SHARED)
+            self.record_mode(granted.token, existence_keys, SHARED)
             cache.add_parents(granted.present)
         return granted.values[::2] if lock is Lock.UPDATE else granted.values
 
@@ -265,7 +265,7 @@ class Locker:
             # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
             recorded_keys = row_keys if request.want_values else dict.fromkeys((keys[0], keys[-1]))
             self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
-            self.record_mode(keys, mode)
+            self.record_mode(response.token, keys, mode)
         if response.waited:
             footprint.contended_key = keys[0]
         if request.want_values:
@@ -300,7 +300,7 @@ class Locker:
         granted = attempt.expect(response, api.Values)
         self.former_holders_ts = max(self.former_holders_ts, granted.newest)
         self.record_spans(descriptor, granted.token, [(start, end)])
-        self.record_mode([(start, end)], EXCLUSIVE)
+        self.record_mode(granted.token, [(start, end)], EXCLUSIVE)
         return end
 
     async def send(self, key: bytes, request: compat.LockRequest, deadline_us: int) -> api.Response:
@@ -310,7 +310,7 @@ class Locker:
         recorded for release at the end of the transaction.
 
         If the attempt has yielded, the answer comes from its snapshot. The caller must record granted locks before it
-        awaits anything else, because yielding validates only the recorded ones (rule K10).
+        awaits anything else, because only the recorded ones are validated or reclaimed (rules K10, Y3).
         """
         gateway = self.gateway
         if self.attempt.yielding.read_ts:
@@ -356,18 +356,18 @@ class Locker:
                 hint="Split it into several transactions, or read with BEGIN READ ONLY, which locks nothing.",
             )
 
-    def record_mode(self, locks: Sequence[bytes | Span], mode: int) -> None:
+    def record_mode(self, token: bytes, locks: Sequence[bytes | Span], mode: int) -> None:
         """Record the mode of granted locks, so that they are not requested again and a savepoint can release them."""
         attempt = self.attempt
         if mode == EXCLUSIVE:
-            attempt.footprint.exclusive.update(dict.fromkeys(locks))
+            attempt.footprint.exclusive.update(dict.fromkeys(locks, Token(token)))
         elif attempt.waits.no_wound:
-            attempt.footprint.shared.update(dict.fromkeys(locks))
+            attempt.footprint.shared.update(dict.fromkeys(locks, Token(token)))
 
     def record_escalated(self, descriptor: RangeDescriptor, token: bytes, span: Span, mode: int) -> None:
         """Record a span that a range has locked in place of the requested keys (rule W2)."""
         self.record_spans(descriptor, token, [span])
-        self.record_mode([span], mode)
+        self.record_mode(token, [span], mode)
         self.attempt.footprint.add_escalated(span, mode)
 
     def record_version(self, version: Timestamp) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import filterfalse, repeat
-from typing import Final, NamedTuple
+from typing import Final
 
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -21,12 +21,6 @@ from txndb.txn.locks.unlocking import release_unused_since
 
 KEYS_MAX: Final = 768
 """More keys than this are not prefetched, because they might not fit in `LockedValues`."""
-
-
-class _Grant(NamedTuple):
-    descriptor: RangeDescriptor
-    request: api.Prefetch
-    response: api.Values
 
 
 async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[bytes]) -> bool:
@@ -46,7 +40,7 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
     if not modes:
         return True
     sender = gateway.sender
-    grants: list[_Grant] = []
+    before = footprint.position()
     asked_keys: list[bytes] = []
 
     async def send(descriptor: RangeDescriptor, part: Sequence[bytes]) -> bool:
@@ -62,31 +56,27 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
         response = await sender.send(part[0], request, sender.deadline_us())
         if isinstance(response, api.Declined):
             return False
-        grants.append(_Grant(descriptor, request, attempt.expect(response, api.Values)))
+        _record(locker, descriptor, request, attempt.expect(response, api.Values))
         return True
 
     try:
         answers = await split_and_send(sender, list(modes), split_keys, send, concurrent_if=sender.is_remote)
-        is_granted = all(answers)
-        before = footprint.mark() if grants and not is_granted else None
-        for grant in grants:
-            _record(locker, grant)
     except BaseException:
         for key in asked_keys:
             footprint.add_stray(key)
         raise
-    if before is not None:
+    is_granted = all(answers)
+    if not is_granted and any(answers):
         await release_unused_since(gateway, attempt, before)
     await locker.limit_locks()
     return is_granted
 
 
-def _record(locker: Locker, grant: _Grant) -> None:
-    descriptor, request, response = grant
+def _record(locker: Locker, descriptor: RangeDescriptor, request: api.Prefetch, response: api.Values) -> None:
     read_keys = without_existence_keys(request.keys) + request.existence_keys
     locker.record_spans(descriptor, response.token, zip(read_keys, repeat(None)))
-    locker.record_mode(request.keys, EXCLUSIVE)
-    locker.record_mode(request.existence_keys, SHARED)
+    locker.record_mode(response.token, request.keys, EXCLUSIVE)
+    locker.record_mode(response.token, request.existence_keys, SHARED)
     locker.record_version(response.newest)
     cache = locker.attempt.footprint.cache
     cache.add(zip(request.keys, response.values, strict=True), response.newest)

@@ -12,14 +12,16 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 from txndb.errors import reasons
+from txndb.primitives.ids import Token
 from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
 from txndb.releases.versions import Since
 from txndb.resources.limits import GET_KEYS_MAX
 from txndb.txn.api import LockMark, Span
 from txndb.txn.attempt import Attempt
-from txndb.txn.dispatch import split_locks
-from txndb.txn.footprint import NO_TOKEN, Locks
+from txndb.txn.dispatch import split_and_send, split_locks, unless_moved
+from txndb.txn.footprint import LockedSpan, Locks
 from txndb.txn.gateway import Gateway
 from txndb.txn.routing import Sender
 
@@ -38,19 +40,22 @@ async def downgrade_since(
     footprint = attempt.footprint
     releases = attempt.waits.releases_reads or (is_unused and attempt.waits.no_wound)
     exclusive = footprint.undo_since(mark, EXCLUSIVE)
-    shared = footprint.undo_since(mark, SHARED)
-    keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
-    points = [(key, None) for key in keys if key not in footprint.exclusive]
+    shared = footprint.undo_since(mark, SHARED) if releases else {}
+    keys = {lock: token for lock, token in (exclusive | shared).items() if isinstance(lock, bytes)}
+    points = [(key, None, token) for key, token in keys.items() if key not in footprint.exclusive]
     still_read = {key for key in keys if not releases or key in footprint.shared}
+    if releases:
+        del footprint.spans[mark.spans :]
+    elif attempt.waits.no_wound:  # A later release of unused locks must leave these in place.
+        for lock, token in exclusive.items():
+            (footprint.shared if isinstance(lock, bytes) else footprint.exclusive)[lock] = token
     with _failing_if_interrupted(attempt):
         await _send_downgrades(sender, attempt, points, still_read=still_read)
         if releases and gateway.version_in_use >= Since.WAIT_POLICIES:
-            await _send_downgrades(sender, attempt, spans_to_release(exclusive, footprint.exclusive))
+            await _send_downgrades(sender, attempt, _spans_by_token(exclusive, footprint.exclusive))
             await _send_downgrades(
-                sender, attempt, spans_to_release(shared, footprint.shared), span_mode=SHARED
+                sender, attempt, _spans_by_token(shared, footprint.shared), span_mode=SHARED
             )
-    if releases:
-        del footprint.spans[mark.spans :]
 
 
 async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
@@ -60,17 +65,21 @@ async def release_unused_since(gateway: Gateway, attempt: Attempt, mark: LockMar
         return
     footprint = attempt.footprint
     later_spans = footprint.spans[mark.spans :]
-    keys = dict.fromkeys(lock for lock in footprint.undo_since(mark, EXCLUSIVE) if isinstance(lock, bytes))
-    keys.update((start, None) for start, end, _ in later_spans if end is None)
+    keys = {
+        lock: token
+        for lock, token in footprint.undo_since(mark, EXCLUSIVE).items()
+        if isinstance(lock, bytes)
+    }
+    keys.update((start, token) for start, end, token in later_spans if end is None)
     if not keys:
         return
     read_earlier = {start for start, end, _ in footprint.spans[: mark.spans] if end is None and start in keys}
-    points = [(key, None) for key in keys if key not in footprint.exclusive]
-    with _failing_if_interrupted(attempt):
-        await _send_downgrades(gateway.sender, attempt, points, still_read=read_earlier)
+    points = [(key, None, token) for key, token in keys.items() if key not in footprint.exclusive]
     footprint.spans[mark.spans :] = [
         (start, end, token) for start, end, token in later_spans if end is not None
     ]
+    with _failing_if_interrupted(attempt):
+        await _send_downgrades(gateway.sender, attempt, points, still_read=read_earlier)
     footprint.forget_empty_entries()
 
 
@@ -87,28 +96,27 @@ def _failing_if_interrupted(attempt: Attempt) -> Iterator[None]:
 async def _send_downgrades(
     sender: Sender,
     attempt: Attempt,
-    locks: Sequence[api.Span],
+    locks: Sequence[LockedSpan],
     *,
     span_mode: int = EXCLUSIVE,
     still_read: Container[bytes] = (),
 ) -> None:
     """Ask the leaseholders to release `locks`, but to keep a shared lock on the single keys in `still_read`.
 
-    The spans are locked in `span_mode`. A request is not resent if its range has split or merged, because keeping a
-    lock that is stronger than necessary is safe.
+    The spans are locked in `span_mode`. The footprint must have forgotten all these locks already (rule Y3).
     """
     footprint = attempt.footprint
     waits = attempt.waits
-    spans = [(start, end, NO_TOKEN) for start, end in locks]
-    for descriptor, part in await split_locks(sender, spans, sender.deadline_us()):
-        routing_key, _, _ = part[0]
+
+    async def send(descriptor: RangeDescriptor, part: Sequence[LockedSpan]) -> None:
+        routing_key, _, token = part[0]
         if routing_key not in still_read:  # The range's entry may be left without a lock.
             footprint.add_stray(routing_key)
         for first in range(0, len(part), GET_KEYS_MAX):
             waits.request_count += 1
             request = api.DowngradeLocks(
                 attempt.meta,
-                footprint.token_for(descriptor),
+                token,
                 number=waits.request_count,
                 shared=[],
                 freed=[],
@@ -121,11 +129,33 @@ async def _send_downgrades(
                     request.freed.append(start)
                 else:
                     request.shared.append(start)
-            await sender.send(routing_key, request, sender.deadline_us())
+            unless_moved(await sender.send(routing_key, request, sender.deadline_us()))
             await asyncio.sleep(0)
 
+    await split_and_send(sender, locks, split_locks, send)
 
-def spans_to_release(undone: Sequence[bytes | Span], retained: Locks) -> list[Span]:
+
+def _spans_by_token(undone: Locks, retained: Locks) -> list[LockedSpan]:
+    """Apply `spans_to_release` to the locks of each lock table entry."""
+    undone_by_token = _by_token(undone)
+    if not any(len(locks) >= RUN_MIN or tuple in map(type, locks) for locks in undone_by_token.values()):
+        return []
+    retained_by_token = _by_token(retained)
+    return [
+        (start, end, token)
+        for token, locks in undone_by_token.items()
+        for start, end in spans_to_release(locks, retained_by_token.get(token, ()))
+    ]
+
+
+def _by_token(locks: Locks) -> dict[Token, list[bytes | Span]]:
+    groups: dict[Token, list[bytes | Span]] = {}
+    for lock, token in locks.items():
+        groups.setdefault(token, []).append(lock)
+    return groups
+
+
+def spans_to_release(undone: Sequence[bytes | Span], retained: Iterable[bytes | Span]) -> list[Span]:
     """Return the key spans to release after a rollback to a savepoint has undone the locks `undone`.
 
     If many single keys are undone, the span around them is included, because a leaseholder may have locked them as one

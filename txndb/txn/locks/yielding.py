@@ -74,6 +74,7 @@ async def _validate_and_release(gateway: Gateway, attempt: Attempt) -> None:
         await validate(gateway, attempt)
     except TxndbError as error:
         attempt.fail(f"{reasons.YIELD_NOT_VALIDATED}: {error.message}", attempt.yielding.key)
+    attempt.reclaims_locks = False
     gateway.spawn(held_locks.release_and_unregister(gateway, attempt), "release")
 
 

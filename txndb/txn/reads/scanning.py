@@ -260,12 +260,12 @@ class LockingReader:
             locker.record_escalated(descriptor, page.token, covered, EXCLUSIVE)
             return
         if request.mode == EXCLUSIVE:  # The row locks have the span's token, and are lost only with it (K1).
-            locker.record_mode([key for key, _ in page.rows], EXCLUSIVE)
+            locker.record_mode(page.token, [key for key, _ in page.rows], EXCLUSIVE)
             if len(page.rows) <= READ_KEYS_MAX:
                 footprint.cache.add(page.rows, page.newest)
         if not page.is_optimistic:
             locker.record_spans(descriptor, page.token, [covered])
-            locker.record_mode([covered], SHARED)
+            locker.record_mode(page.token, [covered], SHARED)
             return
         matched_keys = frozenset(key for key, _ in page.rows)
         footprint.optimistic_pages.append(OptimisticPage(*covered, request.program, matched_keys))

@@ -132,6 +132,6 @@ async def _lock_free_keys(
         attempt.footprint.add_stray(keys[0])
     elif response.waited:
         attempt.footprint.contended_key = locked_keys[0]
-    locker.record_mode(locked_keys, request.mode)
+    locker.record_mode(response.token, locked_keys, request.mode)
     locker.record_version(response.newest)
     return api.Values(response.token, response.values, response.newest, skipped)

@@ -23,7 +23,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.cluster.wire.messages import RaftEnvelope, YieldRequest
+from txndb.cluster.wire.messages import RaftEnvelope, Recall, YieldRequest
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft.types import AnyMessage, Append, Ready, Snapshot, SnapshotMessage
@@ -33,6 +33,7 @@ from txndb.ranges.contention import ContentionLog
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.outputs import (
+    AskForLocks,
     AskToYield,
     Collected,
     ComputeChecksum,
@@ -45,6 +46,7 @@ from txndb.ranges.outputs import (
     OfferLocks,
     Output,
     RaftReady,
+    RecallLocks,
     SendProbe,
     SendResponse,
     SplitApplied,
@@ -154,6 +156,8 @@ class Store:
             SendResponse: self._answer,
             NotifyWounded: self._notify_wounded,
             AskToYield: self._ask_to_yield,
+            RecallLocks: self._recall_locks,
+            AskForLocks: self._ask_for_locks,
             SendProbe: self._send_probe,
             OfferLocks: self._offer_locks,
             FetchLocks: self._fetch_locks,
@@ -286,6 +290,12 @@ class Store:
             slot.replica.range_id, output.reader.attempt, output.key, output.is_urgent, output.conflict
         )
         self._owner.ask_to_yield(output.reader.gateway, request)
+
+    def _recall_locks(self, slot: Slot, output: RecallLocks) -> None:
+        self._owner.recall_locks(output.txn.gateway, Recall(slot.replica.range_id, output.txn.attempt))
+
+    def _ask_for_locks(self, slot: Slot, output: AskForLocks) -> None:
+        self._owner.ask_for_locks(slot.replica)
 
     def _send_probe(self, slot: Slot, output: SendProbe) -> None:
         self._owner.send_probe(output.probe)

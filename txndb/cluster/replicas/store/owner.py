@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from txndb.cluster.wire.calls import RemoteHandle
-from txndb.cluster.wire.messages import Item, YieldRequest
+from txndb.cluster.wire.messages import Item, Recall, YieldRequest
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -31,6 +31,12 @@ class StoreNode(Protocol):
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
         """Tell a transaction's gateway that it was aborted because an older transaction needed its lock."""
+
+    def recall_locks(self, gateway: NodeId, recall: Recall) -> None:
+        """Deliver a recall to a gateway, which may be this node."""
+
+    def ask_for_locks(self, replica: Replica) -> None:
+        """Collect the gateways' locks for a new leaseholder."""
 
     def ask_to_yield(self, gateway: NodeId, request: YieldRequest) -> None:
         """Tell a reader's gateway that the reader is in another transaction's way."""
