@@ -1,11 +1,13 @@
 """Each serialization failure names its cause, and is counted under it."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
+from txndb.cluster import reclaims
 from txndb.errors import reasons
 from txndb.errors.retry_causes import MESSAGES, RetryCause
 from txndb.primitives.metric_labels import labeled
@@ -52,15 +54,17 @@ def test_concurrent_update(world):
     assert_fails(world, client, UPDATE, RetryCause.CONCURRENT_UPDATE, "concurrent update")
 
 
-def test_leader_change(world):
+def test_gateway_misses_the_reclaim_of_a_new_leader(world):
     client = Client(world, 2, READ_COMMITTED, UPDATE)
+    world.node(2).member_calls.answer(reclaims.SUBJECT, object, lambda _: asyncio.sleep(5))
     world.restart(1)
     world.at(2, "TABLE t")
     assert_fails(world, client, "COMMIT", RetryCause.LEADER_CHANGE)
 
 
-def test_leader_fails_during_the_commit(world):
+def test_gateway_misses_a_reclaim_during_the_commit(world):
     client = Client(world, 2, READ_COMMITTED, UPDATE)
+    world.node(2).member_calls.answer(reclaims.SUBJECT, object, lambda _: asyncio.sleep(5))
     world.pause(1)
     assert_fails(world, client, "COMMIT", RetryCause.COMMIT_INTERRUPTED)
 

@@ -11,6 +11,7 @@ Each command is a fault or a client action:
     heard a                     print the session's new notifications
     at n1 SELECT …              run a statement in a new session on node 1
     isolate n2, rejoin n2       cut or restore all of the node's network links
+    unreported n2               the node's open transactions do not reclaim their locks from a new leader
     datagrams                   from here on, messages can be lost without breaking their connection
     clock n2 -10                set the node's clock back ten seconds without telling it
     raise 1.5                   raise the clock error bound to 1.5 seconds on all nodes
@@ -56,6 +57,10 @@ class Story:
             raise ValueError(f"line {command.line_no}: no command is called {command.name}")
         output = act(*command.rest.split(" ", 1))
         return output if isinstance(output, str) else ""
+
+    def _do_unreported(self, at: str) -> None:
+        for attempt in self._world.node(self._machines[at].machine).transactions.values():
+            attempt.reclaims_locks = False
 
     def _do_connect(self, name: str, at: str) -> None:
         self._sessions[name] = self._world.connect(self._machines[at].machine)

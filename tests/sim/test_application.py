@@ -19,7 +19,6 @@ LOCKS_LOST, DROPPED, SCHEMA_CHANGED, STOPPING = (
     for reason in (reasons.NEW_LEADER, reasons.DROPPED, reasons.SCHEMA_CHANGED, reasons.LEASE_GIVEN_UP)
 )
 FAULT = (Condition.FAULT, 0)
-FAILOVER = (Condition.FAILOVER, 0)
 
 
 def transaction(error: str = "", seconds: float = 1.0) -> Record:
@@ -40,17 +39,15 @@ def conditions_at(at_s: float, *seen: tuple[Condition, int]) -> Conditions:
 @pytest.mark.parametrize(
     ("error", "seen", "is_excused"),
     [
-        (LOCKS_LOST, [FAULT, FAILOVER], True),
         (LOCKS_LOST, [FAULT], False),
-        (LOCKS_LOST, [FAILOVER], False),
         (DROPPED, [FAULT, (Condition.SILENT, 1)], True),
         (DROPPED, [FAULT, (Condition.SILENT, 2)], False),
-        (DROPPED, [FAULT, FAILOVER], False),
+        (DROPPED, [FAULT], False),
         (STOPPING, [FAULT, (Condition.ENDED, 1)], True),
         (SCHEMA_CHANGED, [FAULT, (Condition.ENDED, 1)], False),
-        (SCHEMA_CHANGED, [FAULT, FAILOVER], False),
+        (SCHEMA_CHANGED, [FAULT], False),
         (SCHEMA_CHANGED, [(Condition.OLD_VERSION, 0)], True),
-        ("40P01: deadlock detected", [FAULT, FAILOVER, (Condition.SILENT, 1)], False),
+        ("40P01: deadlock detected", [FAULT, (Condition.SILENT, 1)], False),
         ("closed: connection reset", [FAULT, (Condition.ENDED, 1)], True),
         ("closed: connection reset", [FAULT, (Condition.ENDED, 2)], False),
     ],

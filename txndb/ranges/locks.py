@@ -398,6 +398,12 @@ class LockTable:
         if entry.state is not EntryState.ACTIVE:  # It cannot be wounded, so a wait could deadlock (K2).
             raise InternalError("a transaction requested a lock after it had begun to commit")
         missing = self._missing(entry, items)
+        if entry.no_wound and len(missing) < len(items):
+            # A savepoint may release the exclusive span around a shared lock, which must then remain.
+            self._grant(
+                entry,
+                [item for item in items if item[2] == SHARED and entry.spans.covers(*item[:2], EXCLUSIVE)],
+            )
         if not missing:
             return True
         wounded_before = len(self.wounded)

@@ -67,15 +67,6 @@ def test_transaction_keeps_its_locks_across_lease_transfers(world: LeaseWorld) -
     assert world.at(3, "SELECT v FROM t ORDER BY k") == [(111,), (21,)]
 
 
-def test_locks_are_lost_when_the_leaseholder_crashes(world: LeaseWorld) -> None:
-    number, _ = _leader(world)
-    user = world.connect(number % NODES + 1)
-    world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1")
-    world.hosts[number - 1].kill()
-    with pytest.raises(RetryError):
-        world.execute(user, "COMMIT")
-
-
 def test_transferred_locks_from_an_earlier_raft_term_are_discarded(world: LeaseWorld) -> None:
     number, replica = _leader(world)
     assert replica.leaseholder is not None
@@ -83,6 +74,8 @@ def test_transferred_locks_from_an_earlier_raft_term_are_discarded(world: LeaseW
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1")
     target = number % NODES + 1
     successor = world.node(target).store.slots[replica.range_id].replica
+    for attempt in world.node(target).transactions.values():
+        attempt.reclaims_locks = False
     seen: list[int] = []
     step = successor.step
 

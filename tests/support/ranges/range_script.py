@@ -8,6 +8,7 @@ gateway, the script remembers the token (the id of the lock table entry) that ca
 with later requests. An anchor is the key whose range stores the transaction's outcome.
 
     range [E=US]                           create range 1 with a leader in term 6; E is the clock error bound
+    range reclaims                         the same in lock epoch 1; all transactions have the gateway 1
     get NAME KEY… [x] [token=none] [wait=US]    lock (x: exclusively) and read, waiting at most US
     get … grace=US                         wait at most US before wounding younger holders (K9)
     probe ORIGIN HOLDER TARGET             deliver a deadlock probe
@@ -30,6 +31,11 @@ with later requests. An anchor is the key whose range stores the transaction's o
     transfer [lost=N]                      like newterm, but `read_ts` and locks are handed over (L4)
     transfer locks=N                       the same, but more than N locks are only offered, in pieces of that size
     piece [lost]                           the next piece arrives (lost: it does not, and the new leader gives up)
+    report NAME K|K!|A..B …                note locks for the next `reclaim` (!: exclusive)
+    report … [sealed=ANCHOR] [successor=NAME]
+    reclaim [unanswered]                   the new leader has collected the reports (unanswered: it has got none)
+    recalled NAME | silent                 the gateway acknowledges a recall, or cannot be reached
+    recover|resolve … own=1                the request comes from the transaction's own gateway
     birth ID [handover=no]                 start the leaseholder of the range ID that a split created
     on ID                                  send later commands to this range
     time US                                advance the clock and fire due timers
@@ -68,7 +74,17 @@ from txndb.ranges.command import GcCommand, OutcomeGcCommand, encode_command
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.handover import HANDOVER_LOCKS_MAX, add_piece, decode_handover
 from txndb.ranges.leaseholder import Handover, Leaseholder
-from txndb.ranges.outputs import NotifyWounded, OfferLocks, SendProbe, SendResponse, WakeIn
+from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS
+from txndb.ranges.locks import EntryState, LockEntry
+from txndb.ranges.outputs import (
+    AskForLocks,
+    NotifyWounded,
+    OfferLocks,
+    RecallLocks,
+    SendProbe,
+    SendResponse,
+    WakeIn,
+)
 from txndb.ranges.state import RangeState, apply_entries, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
@@ -172,6 +188,10 @@ class ScriptRange:
                     case SendProbe(probe):
                         path = (probe.origin.attempt, probe.holder, probe.target.attempt)
                         self.script.say("probe " + " ".join(one.rstrip(b".").decode() for one in path))
+                    case AskForLocks():
+                        self.script.say("asks for locks")
+                    case RecallLocks(txn):
+                        self.script.say(f"recall {txn.attempt.rstrip(b'.').decode()}")
                     case OfferLocks(_, pieces):
                         self.pieces = pieces
                     case WakeIn(delay_us):
@@ -301,14 +321,21 @@ class RangeScript:
         replica = make_replica_id(NodeId(1), 1)
         batch = WriteBatch()
         descriptor = RangeDescriptor(RangeId(1), b"a", b"z", (replica,), 1, 2)
-        bootstrap_batch(batch, descriptor, replica, Timestamp(0))
+        bootstrap_batch(
+            batch,
+            descriptor,
+            replica,
+            Timestamp(0),
+            FIRST_EPOCHS if "reclaims" in command.args else NO_EPOCHS,
+        )
         self.engine.write(batch)
         self.ranges: dict[int, ScriptRange] = {}
         self.spans: dict[str, list[tuple[bytes, bytes | None, bytes]]] = {}
         self.asked: dict[int, tuple[str, list[api.Span], bool]] = {}
         self.wakes: list[tuple[int, int]] = []
         self.handovers: dict[int, Handover | None] = {}
-        self._begin(RangeId(1), None)
+        self.reports: list[LockEntry] = []
+        self._begin(RangeId(1), Handover(6, stamp(1), []) if "reclaims" in command.args else None)
 
     def _begin(self, range_id: RangeId, handover: Handover | None) -> None:
         state = RangeState.load(self.engine, range_id)
@@ -480,7 +507,7 @@ class RangeScript:
 
     def _do_downgrade(self, command: Command) -> None:
         _, txn, token = self._txn(command)
-        shared, freed = (command.options.get(name, "").encode().split(b",") for name in ("shared", "freed"))
+        shared, freed = (self._keys(command, name) for name in ("shared", "freed"))
         self._send(api.DowngradeLocks(txn, token, int(command.args[1]), shared, freed))
 
     def _do_escalate(self, command: Command) -> None:
@@ -509,11 +536,20 @@ class RangeScript:
     def _do_resolve(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
         keys = [key.encode() for key in command.args[1:]]
-        self._send(api.Resolve(txn.attempt, stamp(int(command.options["at"])), keys))
+        self._send(
+            api.Resolve(txn.attempt, stamp(int(command.options["at"])), keys, "own" in command.options)
+        )
 
     def _do_recover(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
-        self._send(api.Recover(txn.attempt, command.options["anchor"].encode(), "force" in command.options))
+        self._send(
+            api.Recover(
+                txn.attempt,
+                command.options["anchor"].encode(),
+                "force" in command.options,
+                "own" in command.options,
+            )
+        )
 
     def _do_forget(self, command: Command) -> None:
         _, txn, _ = self._txn(command)
@@ -556,8 +592,9 @@ class RangeScript:
     def _do_transfer(self, command: Command) -> None:
         payload = self.at.leaseholder.freeze(int(command.options.get("locks", HANDOVER_LOCKS_MAX)))
         handover = decode_handover(payload, self.at.term + 1)
-        assert handover is not None
-        if handover.is_arriving:
+        if handover is None:
+            self.say("handed over no table")
+        elif handover.is_arriving:
             self.say("offered the locks in pieces")
         else:
             self.say("handed over " + (" ".join(name_of(entry) for entry in handover.entries) or "nothing"))
@@ -590,6 +627,36 @@ class RangeScript:
         at.term += 1
         at.appended += 1
         at.lead(handover)
+
+    def _do_report(self, command: Command) -> None:
+        _, txn, token = self._txn(command)
+        entry = LockEntry(txn, token)
+        entry.downgrade_number = 0
+        for word in command.args[1:]:
+            start, _, end = word.rstrip("!").encode().partition(b"..")
+            mode = 2 if word.endswith("!") else 1
+            if end:
+                entry.spans.add(start, end, mode)
+            else:
+                entry.points[start] = mode
+        if anchors := self._keys(command, "sealed"):
+            entry.state, entry.writes = EntryState.PROPOSED, dict.fromkeys(anchors)
+        if "successor" in command.options:
+            entry.successor = make_txn(command.options["successor"], txn.age_ts)
+        self.reports.append(entry)
+
+    def _do_reclaim(self, command: Command) -> None:
+        self.at.leaseholder.on_reports({} if command.args else {NodeId(1): self.reports})
+        self.reports = []
+        self.at.carry_out()
+
+    def _do_recalled(self, command: Command) -> None:
+        self.at.leaseholder.on_recalled(self._txn(command)[1].attempt)
+        self.at.carry_out()
+
+    def _do_silent(self, command: Command) -> None:
+        self.at.leaseholder.on_silent_gateway(NodeId(1))
+        self.at.carry_out()
 
     def _do_birth(self, command: Command) -> None:
         range_id = RangeId(int(command.args[0]))

@@ -214,8 +214,8 @@ def on_downgrade_locks(parts: Parts, request: api.DowngradeLocks, handle: Handle
 def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) -> Reply:
     """Record which later attempt of a transaction inherits its locks when the current attempt ends.
 
-    If the locks are already lost, the answer is still `Ok`. The later attempt finds out from its own next request
-    (K1).
+    If the locks are not found, the later attempt learns that from its own next request (K1). A gateway that could
+    reclaim them is told at once, because its abort might release them (Y4).
     """
     if (moved := parts.boundaries.check_span(request.start, request.end)) is not None:
         return moved
@@ -226,6 +226,8 @@ def on_transfer_locks(parts: Parts, request: api.TransferLocks, handle: Handle) 
         if entry.waiters:
             parts.locking.cancel_waits(entry, api.Wounded(reasons.COMMIT_BEGUN))
         entry.confirm_alive(parts.time.monotonic_us())
+    elif parts.locks.epochs.may_reclaim(request.successor.gateway, request.token):
+        return parts.locking.explain_loss(request.attempt, request.token, request.start)
     return api.Ok()
 
 

@@ -70,15 +70,6 @@ def cluster_was_unavailable(record: Record, conditions: Conditions) -> bool:
     return has_cause and _met(record, conditions, Condition.FAULT)
 
 
-def leader_failed(record: Record, conditions: Conditions) -> bool:
-    """Locks live in their leaseholder's memory, and are lost with it."""
-    return (
-        _aborted(record, RetryCause.LEADER_CHANGE, RetryCause.COMMIT_INTERRUPTED)
-        and conditions.held(Condition.FAILOVER, record.began_s, record.ended_s)
-        and _met(record, conditions, Condition.FAULT)
-    )
-
-
 def version_was_old(record: Record, conditions: Conditions) -> bool:
     return record.error.startswith((SqlState.SERIALIZATION_FAILURE, SqlState.DEADLOCK_DETECTED)) and _met(
         record, conditions, Condition.OLD_VERSION
@@ -90,7 +81,6 @@ EXCUSES: Final[tuple[Callable[[Record, Conditions], bool], ...]] = (
     gateway_ended,
     gateway_was_silent,
     cluster_was_unavailable,
-    leader_failed,
     version_was_old,
 )
 

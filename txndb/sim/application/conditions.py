@@ -25,8 +25,6 @@ class Condition(Enum):
     """The machine's process was paused, or one of its links did not deliver in time."""
     FAULT = auto()
     """Some machine had ended or was silent, or another fault was waiting for its repair."""
-    FAILOVER = auto()
-    """A leader began to serve without its predecessor's locks."""
     OLD_VERSION = auto()
     """Some node used a cluster version without metadata locks."""
 
@@ -37,7 +35,6 @@ class Conditions:
     def __init__(self) -> None:
         self._seen_s: defaultdict[tuple[Condition, int], list[float]] = defaultdict(list)
         self._processes: dict[int, object] = {}
-        self._failovers = 0
 
     def note(self, condition: Condition, at_s: float, machine: int = 0) -> None:
         self._seen_s[condition, machine].append(at_s)
@@ -64,9 +61,6 @@ class Conditions:
                 self.note(Condition.OLD_VERSION, now_s)
         if has_fault:
             self.note(Condition.FAULT, now_s)
-        if shared.promises is not None and shared.promises.failovers > self._failovers:
-            self._failovers = shared.promises.failovers
-            self.note(Condition.FAILOVER, now_s)
 
     def _failures_of(self, host: SimHost) -> Iterator[Condition]:
         core = host.core

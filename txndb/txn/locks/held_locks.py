@@ -90,7 +90,8 @@ async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> 
             end=max(end or start + b"\0" for start, end, _ in spans),
             successor=successor,
         )
-        unless_moved(await sender.send(request.start, request, deadline_us))
+        if isinstance(unless_moved(await sender.send(request.start, request, deadline_us)), api.Wounded):
+            attempt.reclaims_locks = False
 
     await split_and_send(
         sender,

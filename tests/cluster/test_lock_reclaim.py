@@ -1,0 +1,188 @@
+"""The transactions of healthy nodes keep their locks when a leader fails (rules Y1 to Y4). Node 1 leads at first."""
+
+import pytest
+
+from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
+from tests.support.cluster.lease_world import TABLES_RANGE, dispose_worlds, leased
+from txndb.ranges import api
+from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS, make_token
+from txndb.releases.versions import BINARY_VERSION, Since
+from txndb.txn.locks import reporting
+
+FREE_ROWS = "SELECT k FROM t WHERE k <= 4 ORDER BY k FOR UPDATE SKIP LOCKED"
+SPLIT = "ALTER TABLE t SPLIT AT VALUES (3)"
+
+
+def add_to(key):
+    return f"UPDATE t SET v = v + 1 WHERE k = {key}"
+
+
+@pytest.fixture
+def world():
+    made = leased()
+    made.at(1, "INSERT INTO t VALUES (2, 20), (3, 30), (4, 40)", POSTGRES_18)
+    yield made
+    dispose_worlds()
+
+
+def kill_leader(world):
+    world.hosts[0].kill()
+    world.at(3, "TABLE t")
+
+
+def move_lease(world, source=1, target=3, *, hands_over=True):
+    store = world.node(source).store
+    replica = store.slots[TABLES_RANGE].replica
+    if not hands_over:
+        world.node(target).store.slots[TABLES_RANGE].replica._receive_handover = lambda message: None
+
+    async def transfer():
+        store.handle(TABLES_RANGE, api.TransferLease(key=replica.state.descriptor.start, target=target), None)
+
+    world.run(transfer())
+    world.wait(0.1)
+    assert world.node(target).store.slots[TABLES_RANGE].replica.leaseholder.may_change()
+
+
+def free_rows(world):
+    return [key for (key,) in world.at(3, FREE_ROWS)]
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+@pytest.mark.parametrize("fault", ["restart", "pause", "isolate"])
+def test_open_transaction_keeps_its_locks_and_commits(world, level, fault):
+    client = Client(
+        world, 2, f"BEGIN ISOLATION LEVEL {level}", add_to(1), "SELECT FROM t WHERE k = 2 FOR SHARE"
+    )
+    getattr(world, fault)(1)
+    assert free_rows(world) == [3, 4]
+    assert client.send(add_to(3), "COMMIT", within_s=5) == OK
+    assert world.at(3, "SELECT sum(v) FROM t") == [(102,)]
+
+
+def test_locks_survive_repeated_elections_with_their_modes(world):
+    world.at(1, "CREATE TABLE child (k int REFERENCES t)")
+    client = Client(world, 2, "BEGIN", "INSERT INTO child VALUES (1)", "SELECT FROM t WHERE k = 2 FOR UPDATE")
+    for source, target in ((1, 3), (3, 2), (2, 1)):
+        move_lease(world, source, target, hands_over=False)
+    Client(world, 3, add_to(1))
+    assert Client(world, 3).send("DELETE FROM t WHERE k = 1") == WAITS
+    assert Client(world, 1).send("INSERT INTO child VALUES (2)") == WAITS
+    client.do("COMMIT")
+
+
+@pytest.mark.parametrize("delay_us", range(0, 9000, 1000))
+@pytest.mark.parametrize(
+    "statements",
+    [
+        pytest.param([add_to(1), add_to(2)], id="one phase"),
+        pytest.param([add_to(1), add_to(4)], id="parallel"),
+        pytest.param([add_to(1), add_to(4), "SELECT FROM t WHERE k = 3 FOR SHARE"], id="two phases"),
+        pytest.param([add_to(1), "SELECT pg_sleep(6)", add_to(4)], id="successor"),
+    ],
+)
+def test_commit_takes_effect_once_whenever_the_leader_dies(world, statements, delay_us):
+    client = Client(world, 2, SPLIT)
+    assert client.send("BEGIN", *statements, within_s=7) == OK
+    client.send("COMMIT", within_s=0)
+    world.loop.run_until_us(world.loop.now_us + delay_us)
+    kill_leader(world)
+    assert client.outcome(5) == OK, client.error.detail
+    assert world.at(3, "SELECT sum(v) FROM t") == [(102,)]
+
+
+@pytest.mark.parametrize("row_count", [14_000, 40_000], ids=["in pieces", "escalated"])
+def test_large_transaction_reclaims_its_locks(world, row_count):
+    client = Client(world, 2, "BEGIN")
+    assert client.send(f"INSERT INTO t SELECT 7 * generate_series(1, {row_count})", within_s=5) == OK
+    kill_leader(world)
+    other = Client(world, 3)
+    assert other.send(f"INSERT INTO t VALUES ({7 * row_count})") == WAITS
+    assert (client.send("COMMIT", within_s=9), other.outcome(5)) == (OK, "23505")
+
+
+@pytest.mark.parametrize("event", [kill_leader, move_lease, lambda world: world.at(1, SPLIT)])
+@pytest.mark.parametrize("later", ["UPDATE t SET v = 0", "LOCK t"])
+def test_savepoint_releases_locks_that_have_moved(world, event, later):
+    client = Client(world, 2, "BEGIN", "SELECT FROM t WHERE k = 1 FOR SHARE", "SAVEPOINT s", later)
+    event(world)
+    assert client.send("ROLLBACK TO s", within_s=5) == OK
+    assert free_rows(world) == [2, 3, 4]
+    client.do("COMMIT")
+
+
+def test_released_lock_is_not_reported(world):
+    client = Client(world, 2, "BEGIN", "SAVEPOINT s", add_to(1), "ROLLBACK TO s")
+    kill_leader(world)
+    assert free_rows(world) == [1, 2, 3, 4]
+    assert client.send(add_to(1), "COMMIT", within_s=5) == OK
+
+
+def test_grant_that_arrives_after_the_report_is_requested_again(world, monkeypatch):
+    client = Client(world, 2, "BEGIN ISOLATION LEVEL SERIALIZABLE", add_to(1))
+    calls = world.node(2).calls
+    delayed = []
+    with monkeypatch.context() as patch:
+        patch.setattr(calls, "on_response", delayed.append)
+        assert client.send("SELECT v FROM t WHERE k = 2", within_s=0.05) == WAITS
+    move_lease(world, hands_over=False)
+    Client(world, 3, add_to(2))
+    for response in delayed:
+        calls.on_response(response)
+    assert (client.outcome(0.1), client.rows) == (OK, [(21,)])
+
+
+def test_wounded_transaction_is_not_reported_although_its_notice_is_lost(world):
+    older = Client(world, 3, "BEGIN ISOLATION LEVEL SERIALIZABLE", add_to(4))
+    younger = Client(world, 2, "BEGIN", "SELECT FROM t WHERE k = 1 FOR UPDATE")
+    world.node(1).wound_notice = lambda entry, why: None
+    assert older.send("SELECT FROM t WHERE k = 1 FOR UPDATE", "COMMIT", within_s=3) == OK
+    kill_leader(world)
+    assert younger.send(add_to(2), "COMMIT", within_s=5) == "40001"
+
+
+def test_recall_finds_an_attempt_by_an_earlier_id(world):
+    Client(world, 2, "BEGIN", add_to(1))
+    attempts = world.node(2).transactions
+    [attempt] = [attempt for attempt in attempts.values() if attempt.reclaims_locks]
+    attempt.other_ids = (b"earlier",)
+    reporting.recall(attempts, b"unknown")
+    assert attempt.reclaims_locks
+    reporting.recall(attempts, b"earlier")
+    assert not attempt.reclaims_locks
+
+
+def test_ranges_leave_epoch_zero_after_an_upgrade():
+    world = leased(binary_version=Since.LOCK_RECLAIM - 1)
+    for host in world.hosts:
+        assert {slot.replica.state.lock_epochs for slot in world.node(3).store.slots.values()} == {NO_EPOCHS}
+        host.binary_version = BINARY_VERSION
+        world.restart(host.machine)
+    world.wait(15)
+    assert all(slot.replica.state.lock_epochs.current for slot in world.node(3).store.slots.values())
+    dispose_worlds()
+
+
+def test_merge_and_forced_recovery_revoke_all_tokens():
+    right = FIRST_EPOCHS.revoking([9], generation=5)
+    token = make_token(3, 7, 1, right.current)
+    assert right.may_reclaim(2, token)
+    assert not FIRST_EPOCHS.merged_with(right, generation=5).may_reclaim(2, token)
+    assert not NO_EPOCHS.may_reclaim(2, token)
+    assert not NO_EPOCHS.revoking_all_but((), generation=1_000_000).may_reclaim(2, token)
+    assert NO_EPOCHS.merged_with(NO_EPOCHS, generation=5) == NO_EPOCHS
+
+
+def test_savepoint_keeps_a_shared_lock_that_lies_within_a_run_of_exclusive_ones(world):
+    world.at(1, "CREATE TABLE child (k int REFERENCES t)", "INSERT INTO t SELECT generate_series(1000, 1300)")
+    client = Client(
+        world,
+        2,
+        "BEGIN",
+        "UPDATE t SET v = 0 WHERE k BETWEEN 1100 AND 1200",
+        "SELECT FROM t WHERE k = 1150 FOR KEY SHARE",
+        "SAVEPOINT s",
+        "UPDATE t SET v = 0 WHERE k < 1100 OR k > 1200",
+        "ROLLBACK TO s",
+    )
+    client.do("COMMIT")
