@@ -371,6 +371,8 @@ class World:
         # Before cluster version 4, setval() does not reach the blocks of other nodes.
         recalls = options.workload != "restarts" or options.first_version >= Since.SEQUENCE_LEASES
         problems += judge(self.workload, self.history, real_time=options.real_time_holds and recalls)
+        if not problems and (promises := self.hosts[0].shared.promises) is not None:
+            problems = promises.locks.violations()  # It comes last, so that canaries can test the checkers.
         if problems:
             raise ViolationError("; ".join(problems[:3]))
         await self._outlast_fault()

@@ -17,6 +17,7 @@ CHECK_MESSAGES: Final = (
     ("has a prepared write to key", "boundaries of ranges"),
     ("malformed error from a peer", "decoding of messages"),
     ("lasting fault: ", "progress during a lasting fault"),
+    ("lost lock: ", "continuity of locks"),
     ("race: ", "columns of racing DDL"),
     ("late write: ", "a write against a new constraint"),
     ("reference tables: ", "prices in a reference table"),

@@ -250,7 +250,11 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
         locality=env.host.locality,
         new_replica=new_replica,
     )
-    return await WatchedNode.open(env, options)
+    node = await WatchedNode.open(env, options)
+    assert isinstance(node, WatchedNode)
+    if shared.promises is not None:
+        node.lock_watch = shared.promises.locks
+    return node
 
 
 def node_parts(*, real_periods: bool = False) -> Parts:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from txndb.cluster.node import Node
 from txndb.errors import InternalError
+from txndb.sim.watchers.locks import LockWatch
 from txndb.txn.attempt import Attempt
 
 
@@ -14,9 +15,17 @@ class WatchedNode(Node):
     """A node that checks each finished transaction attempt's invariants, and reports a violation in `validate`."""
 
     _violation: InternalError | None = None
+    lock_watch: LockWatch | None = None
+
+    def register(self, attempt: Attempt) -> None:
+        super().register(attempt)
+        if self.lock_watch is not None:
+            self.lock_watch.register(attempt)
 
     def unregister(self, attempt: Attempt) -> None:
         super().unregister(attempt)
+        if self.lock_watch is not None and (attempt.state.has_ended or attempt.yielding.read_ts):
+            self.lock_watch.forget(attempt)
         try:
             attempt.validate()
         except InternalError as violation:

@@ -43,9 +43,12 @@ from txndb.ranges.command import (
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Handle, Leaseholder, at_once
 from txndb.ranges.leaseholder.parts import Parts
+from txndb.ranges.lockitems import SHARED
 from txndb.ranges.outputs import MergeApplied, Output, SendResponse, StartedServing
 from txndb.ranges.replica import QUIESCE_TICKS, Arguments, Replica, T
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
+from txndb.sim.watchers.grants import GrantTap, points
+from txndb.sim.watchers.locks import LockWatch
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.parallel import ParallelCommits
 from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
@@ -71,6 +74,8 @@ class Promises:
         self._problem = problem
         self._clocks_hold = clocks_hold
         self.parallel = ParallelCommits(problem, self._is_early)
+        began_us = true_us()
+        self.locks = LockWatch(lambda: (true_us() - began_us) / 1e6)
         self.failovers = 0
         """How many leaders have begun to serve without the locks of their predecessors."""
         self._terms: dict[RangeId, tuple[int, str]] = {}
@@ -247,6 +252,8 @@ class WatchedReplica(Replica):
     def leaseholder(self, leaseholder: Leaseholder | None) -> None:
         self.touched = True
         self._leaseholder = leaseholder
+        if leaseholder is not None:
+            self._grants = GrantTap(self._promises.locks, leaseholder)
 
     def validate(self) -> None:
         if not self.touched:
@@ -285,6 +292,8 @@ class WatchedReplica(Replica):
         index = super().propose(command)
         self._promises.parallel.on_proposal(self._name, command)
         holder = self.leaseholder
+        if holder is not None and self._raft.lease_until_us > holder.clock.source.monotonic_us():
+            self._grants.on_proposal(command)
         staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # its bound is set later
         if holder is not None and isinstance(command, _FIXING_COMMANDS) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
@@ -323,6 +332,9 @@ class WatchedReplica(Replica):
         if holder is not None and answer is not None:
             if cast(object, serve) is at_once.read:
                 self._promises.on_read(self._name, holder, cast(tuple[Timestamp], arguments)[0])
+            elif isinstance(answer, api.Values):
+                mode, existence_keys, txn, *_ = cast(tuple[Any, ...], arguments)
+                self._grants.on_grant(txn, answer.token, points(keys, mode) + points(existence_keys, SHARED))
             self._promises.on_answer(self._name, holder)
             self._locked.has_come()
         return answer
