@@ -1,11 +1,15 @@
 """The transactions of healthy nodes keep their locks when a leader fails (rules Y1 to Y4). Node 1 leads at first."""
 
+import asyncio
+
 import pytest
 
 from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import TABLES_RANGE, dispose_worlds, leased
 from txndb.ranges import api
 from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS, make_token
+from txndb.ranges.lockitems import RUN_MIN
+from txndb.ranges.locks import LockTable
 from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.txn.locks import reporting
 
@@ -186,3 +190,123 @@ def test_savepoint_keeps_a_shared_lock_that_lies_within_a_run_of_exclusive_ones(
         "ROLLBACK TO s",
     )
     client.do("COMMIT")
+
+
+def hold_requests(world, node, matches):
+    """Delay a gateway's matching requests until the returned event is set."""
+    sender = world.node(node).sender
+    send = sender.send
+    gate = asyncio.Event()
+
+    async def delayed(key, request, *rest, **options):
+        if matches(request):
+            await gate.wait()
+        return await send(key, request, *rest, **options)
+
+    sender.send = delayed
+    return gate
+
+
+def kill(world):
+    world.hosts[0].kill()
+
+
+def test_foreign_key_lock_survives_beside_a_small_prepared_commit(world):
+    world.at(
+        1,
+        SPLIT,
+        "CREATE TABLE child (k int REFERENCES t)",
+        "INSERT INTO t SELECT generate_series(1030, 1100)",
+    )
+    child = Client(world, 3, "BEGIN", "INSERT INTO child VALUES (1040)")
+    writer = Client(world, 2, "BEGIN", add_to(1), "SELECT FROM t WHERE k = 2 FOR SHARE")
+    assert writer.send(*map(add_to, range(1030, 1030 + RUN_MIN)), within_s=2) == OK
+    gate = hold_requests(world, 2, lambda request: isinstance(request, api.Decide))
+    assert writer.send("COMMIT", within_s=0.1) == WAITS
+    world.hosts[0].kill()
+    world.wait(2.5)
+    gate.set()
+    assert (writer.outcome(5), child.send("COMMIT", within_s=5)) == (OK, OK), child.error.detail
+
+
+def test_empty_entry_of_a_predecessor_does_not_end_reclaiming(world):
+    client = Client(
+        world,
+        2,
+        SPLIT,
+        "ALTER TABLE t SPLIT AT VALUES (2)",
+        "BEGIN",
+        add_to(1),
+        "SELECT FROM t WHERE k = 2 FOR SHARE",
+    )
+    client.do("SAVEPOINT s", add_to(4), "ROLLBACK TO s")
+    world.wait(6)
+    gate = hold_requests(world, 2, lambda request: isinstance(request, api.Prepare))
+    assert client.send("COMMIT", within_s=2.5) == WAITS
+    kill_leader(world)
+    gate.set()
+    assert client.outcome(5) == OK, client.error.detail
+
+
+def test_large_commit_survives_a_small_prepared_one_between_its_keys(world):
+    world.at(1, SPLIT, "CREATE TABLE wide (k int PRIMARY KEY, v text)")
+    small = Client(world, 3, "BEGIN", add_to(1), "SELECT FROM t WHERE k = 2 FOR SHARE")
+    small.do("INSERT INTO wide VALUES (3)")
+    large = Client(
+        world, 2, "BEGIN", "INSERT INTO wide SELECT 2 * generate_series(1, 200), repeat('x', 20000)"
+    )
+    parts = {}
+
+    def is_later_part(request):
+        return (
+            isinstance(request, api.Prepare)
+            and request.staged
+            and parts.setdefault(0, request) is not request
+        )
+
+    gates = [
+        hold_requests(world, 3, lambda request: isinstance(request, api.Decide)),
+        hold_requests(world, 2, is_later_part),
+    ]
+    assert (small.send("COMMIT"), large.send("COMMIT")) == (WAITS, WAITS)
+    world.hosts[0].kill()
+    world.wait(2.5)
+    for gate in gates:
+        gate.set()
+    assert (small.outcome(5), large.outcome(5)) == (OK, OK), large.error.detail
+
+
+def test_recalls_of_many_holders_take_linear_work(world, monkeypatch):
+    count = 80
+    older = Client(world, 3, "BEGIN ISOLATION LEVEL SERIALIZABLE", add_to(4))
+    holders = [Client(world, 2, "BEGIN", "SELECT FROM t WHERE k = 1 FOR SHARE") for _ in range(count)]
+    calls = []
+    may_take = LockTable.may_take
+    monkeypatch.setattr(LockTable, "may_take", lambda *given: calls.append(1) or may_take(*given))
+    monkeypatch.setattr(LockTable, "validate", lambda self: None)
+    assert older.send(add_to(1), within_s=3) == OK
+    call_count = len(calls)
+    assert call_count < 20 * len(holders)
+
+
+@pytest.mark.parametrize("event", [kill, move_lease])
+def test_waiter_with_a_long_lock_timeout_survives_a_new_leader(world, event):
+    holder = Client(world, 2, "BEGIN", add_to(1), "INSERT INTO t VALUES (9)")
+    waiter = Client(world, 3, "SET lock_timeout = '200s'", "BEGIN")
+    assert waiter.send("INSERT INTO t VALUES (9)", "COMMIT", within_s=65) == WAITS, waiter.error
+    event(world)
+    world.wait(3)
+    assert (holder.send("ROLLBACK", within_s=5), waiter.outcome(5)) == (OK, OK), waiter.error
+
+
+@pytest.mark.parametrize("node", [2, 3])
+@pytest.mark.parametrize("delay_us", [0, 400])
+def test_leader_dies_during_a_split(world, node, delay_us):
+    client = Client(world, node, "BEGIN", add_to(1))
+    Client(world, 1).send(SPLIT, within_s=0)
+    boundaries = world.node(1).store.slots[TABLES_RANGE].replica.leaseholder._boundaries
+    while boundaries.pending_split is None:
+        world.loop.run_until_us(world.loop.now_us + 50)
+    world.loop.run_until_us(world.loop.now_us + delay_us)
+    kill(world)
+    assert client.send(add_to(4), "COMMIT", within_s=9) == OK, client.error.detail

@@ -27,6 +27,8 @@ SUBJECT: Final = "reclaim"
 WAIT_S: Final = 1.0
 POLL_S: Final = 0.05
 """How often the leader checks whether a member has fallen silent. A longer pause of its own counts only this much."""
+GATHER_S: Final = 0.25
+"""How long new leaders wait for a round that is under way. Each round makes a gateway go through all its locks."""
 REPORT_LASTS_S: Final = 2 * WAIT_S
 ANSWER_BYTES_GOAL: Final = HANDOVER_BYTES_MAX // 8
 
@@ -61,6 +63,7 @@ class Reclaims:
         self._node = node
         self._calls = calls
         self._numbers = count(1)
+        self._last_round: asyncio.Task[None] | None = None
         self._new_leaders: dict[Replica, Leaseholder] = {}
         self._unsent: dict[tuple[ReportId, int], _Copy] = {}
         """The rest of each large report, by the request that is expected next."""
@@ -73,10 +76,12 @@ class Reclaims:
         if replica.leaseholder is None:
             return
         if not self._new_leaders:
-            self._node.spawn(self._reclaim(), "reclaim locks")
+            self._last_round = self._node.spawn(self._reclaim(self._last_round), "reclaim locks")
         self._new_leaders[replica] = replica.leaseholder
 
-    async def _reclaim(self) -> None:
+    async def _reclaim(self, previous: asyncio.Task[None] | None) -> None:
+        if previous is not None and not previous.done():
+            await asyncio.wait([previous], timeout=GATHER_S)
         leaders = {
             replica: holder for replica, holder in self._new_leaders.items() if replica.leaseholder is holder
         }

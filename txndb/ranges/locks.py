@@ -46,7 +46,7 @@ from txndb.primitives.ids import RangeId, Timestamp, Token
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, Wounded, YieldPolicy
 from txndb.ranges.contention import Conflict, LockOrigins
 from txndb.ranges.lock_epochs import NO_EPOCHS, is_issued_by, make_token
-from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
+from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict
 from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
 from txndb.ranges.pointlocks import PointLocks
@@ -476,6 +476,11 @@ class LockTable:
         if points:
             self._points.remove(entry, {key: points.pop(key) for key in keys if key in points})
 
+    def drop_spans(self, entry: LockEntry) -> None:
+        """Remove all of the entry's span locks."""
+        entry.spans = HeldSpans()
+        self._spans_shrank(entry)
+
     def ahead_of(self, request: LockRequest) -> Iterator[Waiter]:
         """Yield the older conflicting requests that must be granted first (K3). If the requester holds a lock that
         blocks a waiter in its grace period, it overtakes that waiter and all later ones, which may be queued behind
@@ -863,7 +868,7 @@ class LockTable:
     ) -> LockEntry:
         """Rebuild the lock entry of a prepared transaction from its stored record, after a change of leader (L1).
 
-        Its written `keys`, which ascend, are locked exclusively. So is the span of each part in `staged`, which gives
+        Its written `keys` are locked exclusively. So is the span of each part in `staged`, which gives
         the first and the last key, even if other prepared transactions write there too (W3). Its read locks are not
         restored.
         """
@@ -873,7 +878,7 @@ class LockTable:
         entry.bound = bound
         entry.writes = dict.fromkeys(chain(keys, *staged))
         self.entries[entry.attempt] = entry
-        self._grant(entry, items_of_keys(keys, EXCLUSIVE))
+        self._grant(entry, [(key, None, EXCLUSIVE) for key in keys])
         self._grant(entry, [(first, last + b"\0", EXCLUSIVE) for first, last in staged])
         return entry
 
@@ -898,7 +903,7 @@ class LockTable:
         right: list[LockEntry] = []
         waiters = list(self.queue)
         self._dequeue(waiters, ends_wait=False)
-        overlapping = set(filter(self.overlaps_another, self.entries.values()))
+        overlapping = set(filter(self._overlaps_another, self.entries.values()))
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
             right_half = LockEntry(entry.txn, entry.token)
@@ -937,7 +942,7 @@ class LockTable:
         self.pump()
         return right
 
-    def overlaps_another(self, entry: LockEntry) -> bool:
+    def _overlaps_another(self, entry: LockEntry) -> bool:
         """Whether a new leader has locked spans for this entry that contain another entry's locks (W3)."""
         if entry.state is EntryState.ACTIVE:
             return False

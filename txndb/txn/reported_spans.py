@@ -9,6 +9,7 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
+from txndb.errors.sqlstate import SqlState
 from txndb.ranges import api
 
 REMEMBERED_MAX: Final = 4096
@@ -36,6 +37,8 @@ class ReportedSpans:
         """Return whether a request that was sent at `since_count` must be sent again in spite of its response."""
         if isinstance(response, api.NotLeaseholder):
             return False
+        if isinstance(response, api.Refused) and response.sqlstate == SqlState.LOCK_NOT_AVAILABLE:
+            return False  # The gateway concludes nothing from this, and another try would wait as long again.
         match request:
             case api.Get():
                 keys = request.keys

@@ -40,7 +40,7 @@ from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder.parts import Parts
-from txndb.resources.limits import STATEMENT_TIMEOUT_US
+from txndb.resources.limits import PARKED_US, STATEMENT_TIMEOUT_US
 from txndb.txn.reported_spans import ReportedSpans
 from txndb.txn.tracing import RANGES_READ
 
@@ -49,6 +49,11 @@ Arguments = TypeVarTuple("Arguments")
 
 RETRY_MIN_US = 5_000
 RETRY_MAX_US = 200_000
+REQUEUE_US = PARKED_US + 5_000_000
+"""The least time in which to find the new leaseholder, for a request that may have spent its deadline in a lock queue.
+
+Only in such a queue can one try last this long.
+"""
 ASK_AFTER_MISSES = 8
 """After this many failed tries in a row to reach a range's leaseholder, all other nodes are asked for their range
 descriptors.
@@ -313,6 +318,7 @@ class Sender:
         `transmissions` is given, it is returned instead, because an earlier copy of the request may have succeeded
         (rule M7).
         """
+        missed_us = None
         while True:
             route = self.cache.find(key)
             if route is None:
@@ -344,6 +350,7 @@ class Sender:
             except UnavailableError:
                 if transmissions is not None:
                     transmissions.ambiguous = True
+                deadline_us, missed_us = self._after_miss(request, deadline_us, missed_us)
                 await self._try_next_replica(route, deadline_us)
                 continue
             if report_count != self.reported.count and self.reported.voids(report_count, request, response):
@@ -357,8 +364,19 @@ class Sender:
                 return response
             if transmissions is not None and isinstance(response, api.NotLeaseholder) and response.unknown:
                 transmissions.ambiguous = True
+            deadline_us, missed_us = self._after_miss(request, deadline_us, missed_us)
             if not await self._correct(route, response, deadline_us):
                 return response if transmissions is not None else raise_refused(response)
+
+    def _after_miss(
+        self, request: api.Request, deadline_us: int, last_miss_us: int | None
+    ) -> tuple[int, int]:
+        """Return the deadline of a request whose try has just failed, and the time."""
+        now_us = self.clock.source.monotonic_us()
+        may_have_queued = last_miss_us is None or now_us - last_miss_us > REQUEUE_US
+        if may_have_queued and isinstance(request, api.LockingRequest):
+            deadline_us = max(deadline_us, now_us + REQUEUE_US)
+        return deadline_us, now_us
 
     async def describe(self, key: bytes, deadline_us: int, *, measure: bool = True) -> api.Description:
         """Ask the leaseholder of `key` to describe its range."""

@@ -180,6 +180,8 @@ class Leaseholders:
                 return api.Outcome(
                     api.OutcomeStatus.COMMITTED, request.at, request.participants, here.start, here.end
                 )
+            case api.Describe():
+                return api.Description(here, here.replicas[0], 0, 0)
             case api.Recover():
                 return api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
             case api.Resolve():

@@ -222,6 +222,8 @@ class Locking:
                 self._respond(waiters, response)
                 self._out.append(NotifyWounded(entry, response))
             self._redispatch([waiter.parked for waiter in granted])
+            for entry, _ in wounded:
+                self.wake_waiters_for(entry.attempt)
 
     def _ask_spared(self) -> None:
         now_us = self._time.monotonic_us()
@@ -280,11 +282,7 @@ class Locking:
 
         This also repeats recalls and requests to yield. Return when to check again, or 0. Then call `drain`.
         """
-        checks_us = (
-            self._deadlocks.on_time(now_us),
-            self._readers.on_time(now_us),
-            self._recalls.on_time(now_us),
-        )
+        checks_us = [timed.on_time(now_us) for timed in (self._recalls, self._deadlocks, self._readers)]
         return min(filter(None, checks_us), default=0)
 
     def fail_overdue(self, now_us: int) -> int:

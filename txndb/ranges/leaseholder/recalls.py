@@ -69,6 +69,7 @@ class Recalls:
         self._spared: tuple[NodeId, ...] | None = None
         """Set until the tokens of all other nodes have been revoked."""
         self._is_proposed = False
+        self._acknowledged: set[AttemptId] = set()
 
     @property
     def is_revoking_all(self) -> bool:
@@ -96,12 +97,17 @@ class Recalls:
 
     def on_acknowledged(self, attempt: AttemptId) -> None:
         """Handle a gateway's promise never to report this attempt or its successors."""
-        for entry in self._pending:
-            entry.is_recalled |= entry.attempt == attempt
-        self._continue()
+        self._acknowledged.add(attempt)
+        # Each round of wounds goes through all holders, so the answers of many are handled together.
+        if 2 * len(self._acknowledged) >= len(self._pending):
+            self._continue()
+        else:
+            self._waits.add_deadline(self._time.monotonic_us())
 
     def on_silent(self, gateway: NodeId) -> None:
         """Stop waiting for a gateway's acknowledgements."""
+        if self._is_proposed:
+            return  # If that revocation does not suffice, the recall's repetition brings the same news.
         for entry, recall in self._pending.items():
             if entry.txn.gateway == gateway:
                 recall.revoke_us = 0
@@ -113,12 +119,12 @@ class Recalls:
         self._locks.epochs = self._state.lock_epochs
         if is_applied and command.revokes_others:
             self._spared = None
-        self._continue()
         if due_us := self.on_time(self._time.monotonic_us()):
             self._waits.add_deadline(due_us)
 
     def on_time(self, now_us: int) -> int:
         """Repeat recalls, and revoke those that are overdue. Return when to call again, or 0."""
+        self._continue()
         for entry, recall in list(self._pending.items()):
             if self._is_obsolete(entry, recall):
                 del self._pending[entry]
@@ -134,6 +140,9 @@ class Recalls:
         )
 
     def _continue(self) -> None:
+        for entry in self._pending:
+            entry.is_recalled |= entry.attempt in self._acknowledged
+        self._acknowledged.clear()
         finished = [
             (entry, self._pending.pop(entry)) for entry in list(self._pending) if self._locks.may_take(entry)
         ]

@@ -21,11 +21,16 @@ def restore_reported(state: RangeState, locks: LockTable, reports: Iterable[Lock
         for report in reports
         if locks.epochs.may_reclaim(report.txn.gateway, report.token) and not _has_committed(state, report)
     ]
-    # An attempt that has committed in another half of this range may report locks that have new holders by now.
-    valid.sort(
-        key=lambda report: report.state is EntryState.PROPOSED and report.attempt not in state.prepares
-    )
+    valid.sort(key=lambda report: _rank(state, report))
     return [report for report in valid if not _restore(locks, report)]
+
+
+def _rank(state: RangeState, report: LockEntry) -> tuple[bool, bool]:
+    """Staged commits come first, since their reports replace wider spans. Sealed attempts without a record come last:
+    one that has committed in another half of this range may report locks that have new holders by now.
+    """
+    record = state.prepares.get(report.attempt)
+    return record is None or not record.is_staged, record is None and report.state is EntryState.PROPOSED
 
 
 def _has_committed(state: RangeState, report: LockEntry) -> bool:
@@ -42,9 +47,11 @@ def _restore(locks: LockTable, report: LockEntry) -> bool:
     if prepared is None:
         report.state = EntryState.ACTIVE
         report.writes = {}
-    elif locks.overlaps_another(prepared):
-        return False  # A split would drop the other locks of such an entry (W3).
+    elif prepared.spans and not report.holds_all_exclusive(list(prepared.writes)):
+        return False
     else:
+        # The spans of staged parts stood in for the locks that were taken before anything was staged (W3).
+        locks.drop_spans(prepared)
         prepared.token = report.token
         prepared.copy_settings(report)
     locks.adopt_part(report)

@@ -255,7 +255,10 @@ class Committer:
             )
         if gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
             # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
-            self._continue_as(await self._name_successor())
+            successor = await self._name_successor()
+            # A leaseholder would recall an entry without a successor, which ends all reclaiming (Y2).
+            await held_locks.release_strays(gateway.sender, self._attempt)
+            self._continue_as(successor)
 
     async def _name_successor(self) -> api.TxnMeta:
         """Choose the id of the attempt that inherits this one's locks, and tell the leaseholders."""

@@ -26,6 +26,7 @@ from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
 from txndb.txn.commit.write_set import WriteSet
 from txndb.txn.dispatch import Parts, RangeMoved, always, send_to_key, split_and_send, split_keys
 from txndb.txn.gather import gather
+from txndb.txn.locks.held_locks import recheck_loss
 from txndb.txn.recovery import SpanPair
 from txndb.txn.routing import Sender, Transmissions, raise_refusal
 from txndb.txn.state import CommitProtocol
@@ -139,6 +140,8 @@ class Participants:
         sender = self._sender
         request = self._make_request(descriptor, writes, candidate_ts)
         response = await sender.send(writes[0][0], request, sender.deadline_us(), self._transmissions)
+        if type(response) is api.Wounded:
+            response = await recheck_loss(sender, self._attempt, writes[0][0], request.token, response)
         self._highest_bound = max(self._highest_bound, self._expect(response, api.Prepared).bound)
 
     def _make_request(

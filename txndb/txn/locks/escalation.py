@@ -26,6 +26,7 @@ from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import split_and_send, split_locks
 from txndb.txn.footprint import NO_TOKEN, LockedSpan, LockFootprint
 from txndb.txn.gateway import Gateway
+from txndb.txn.locks.held_locks import recheck_loss
 from txndb.txn.routing import Sender
 
 LOCK_MEMORY_BYTES: Final = 256
@@ -106,6 +107,8 @@ async def _escalate_in_range(
         response = await sender.send(
             start, api.Escalate(attempt.meta, token, start, end, mode), sender.deadline_us()
         )
+        if type(response) is api.Wounded:
+            response = await recheck_loss(sender, attempt, start, token, response)
         if attempt.yielding.read_ts:
             return  # The attempt has yielded meanwhile, and needs its locks no longer (K10).
         granted += [(low, high, token) for low, high in attempt.expect(response, api.Escalated).spans]

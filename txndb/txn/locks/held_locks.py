@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 
-from txndb.errors import UnavailableError
+from txndb.errors import UnavailableError, reasons
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -28,6 +28,16 @@ async def confirm(sender: Sender, attempt: Attempt) -> None:
         await _validate_in_range(sender, attempt, spans, Timestamp(0), deadline_us)
 
     await split_and_send(sender, list(attempt.footprint.spans), split_locks, send, deadline_us=deadline_us)
+
+
+async def recheck_loss(
+    sender: Sender, attempt: Attempt, key: bytes, token: bytes, loss: api.Wounded
+) -> api.Response:
+    """Return `Moved` in place of a loss if the token was chosen before a split, and belongs only to the other half."""
+    if not token or loss.reason not in (reasons.LOCKS_LOST, reasons.NEW_LEADER) or attempt.yielding.read_ts:
+        return loss
+    descriptor = (await sender.describe(key, sender.deadline_us(), measure=False)).descriptor
+    return loss if attempt.footprint.token_for(descriptor) == token else api.Moved([descriptor])
 
 
 async def list_reads(attempt: Attempt) -> list[LockedSpan]:

@@ -35,6 +35,7 @@ from txndb.txn.gateway import Gateway
 from txndb.txn.locked_values import READ_KEYS_MAX
 from txndb.txn.locks import yielding
 from txndb.txn.locks.escalation import limit_locks, uncounted_records
+from txndb.txn.locks.held_locks import recheck_loss
 
 MANY_KEYS_WAIT_US: Final = 20_000
 """How long a READ COMMITTED transaction waits to lock several keys in one request, before it tries each half
@@ -322,6 +323,8 @@ class Locker:
         waits.pending_key = key
         try:
             response = await gateway.sender.send(key, request, deadline_us)
+            if type(response) is api.Wounded:
+                response = await recheck_loss(gateway.sender, self.attempt, key, request.token, response)
             if not self.attempt.yielding.read_ts:
                 return response
         except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):

@@ -16,6 +16,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
 from txndb.releases.versions import Since
 from txndb.txn.dispatch import split_and_send, split_keys
+from txndb.txn.locks.held_locks import recheck_loss
 from txndb.txn.locks.locking import Locker
 from txndb.txn.locks.unlocking import release_unused_since
 
@@ -54,6 +55,8 @@ async def prefetch(locker: Locker, keys: Sequence[bytes], parents: Sequence[byte
         )
         asked_keys.append(part[0])
         response = await sender.send(part[0], request, sender.deadline_us())
+        if type(response) is api.Wounded:
+            response = await recheck_loss(sender, attempt, part[0], request.token, response)
         if isinstance(response, api.Declined):
             return False
         _record(locker, descriptor, request, attempt.expect(response, api.Values))
