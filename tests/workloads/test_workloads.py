@@ -41,6 +41,7 @@ EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "rw": {"txn"},
     "batches": {"read", "write", "cas"},
     "ordered-ids": {"generate"},
+    "parents": {"add", "generate", "hold", "read"},
     "paths": {"insert", "read"},
     "snapshots": {"late read", "rebuild", "txn"},
     "skew": {"insert", "read"},
@@ -144,6 +145,13 @@ INVALID_HISTORIES: list[tuple[str, str, list[tuple[Any, ...]]]] = [
         _BROKEN,
         [*_completed_call(0, "generate", "ordered", 2, 0), *_completed_call(1, "generate", "ordered", 1, 0)],
     ),
+    (
+        "parents",
+        _BROKEN,
+        [*_completed_call(0, "generate", None, 1, 0), *_completed_call(1, "generate", None, 1, 0)],
+    ),
+    ("parents", _BROKEN, _completed_call(0, "hold", None, [1, 2], 0)),
+    ("parents", _BROKEN, [*_completed_call(0, "add", None, 0, 0), *_completed_call(1, "read", None, [])]),
     ("restarts", _STALE, [*_completed_call(0, "move", None, 2), *_completed_call(1, "generate", None, 7)]),
     (
         "paths",

@@ -66,6 +66,10 @@ A separate random generator chooses among them, so that they do not affect a see
 LOCK_WORKLOADS_SHARE: Final = 0.2
 ORDERED_IDS: Final = "ordered-ids"
 ORDERED_IDS_SHARE: Final = 0.06
+PARENTS: Final = "parents"
+PARENTS_SHARE: Final = 0.15
+REELECTIONS: Final = "reelections"
+REELECTIONS_SHARE: Final = 0.15
 PATHS: Final = "paths"
 """The name of the workload that tests the planner's access paths and join methods."""
 PATHS_SHARE: Final = 0.06
@@ -95,6 +99,7 @@ SQL_WORKLOADS: Final = (
     SNAPSHOTS,
     APPLICATION,
     ORDERED_IDS,
+    PARENTS,
 )
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
@@ -446,6 +451,7 @@ def draw_options(
     if not sql:
         return options
     options = _with_mode(_with_regions(options, used))
+    options = _with_lock_races(options) if "net" in allowed else options
     options = _with_real_periods(options, wanted=real_periods, may_back_up=DATABASE in allowed)
     return _for_application(options) if options.workload == APPLICATION else options
 
@@ -466,6 +472,24 @@ def _for_application(options: WorldOptions) -> WorldOptions:
         stresses=tuple(name for name in ("few_probes", "pieces", "slow_leases") if rng.random() < 0.3),
         validate_every_event=False,
     )
+
+
+def _with_lock_races(options: WorldOptions) -> WorldOptions:
+    """Add repeated elections to some runs. The parents workload always gets them, often with `lock_races`."""
+    rng = derive(options.seed, REELECTIONS)
+    if rng.random() >= REELECTIONS_SHARE and options.workload != PARENTS:
+        return options
+    if options.workload == PARENTS and rng.random() < 0.6:
+        names = ("late_answers", "hasty_drops", "small", "pieces")
+        options = msgspec.structs.replace(
+            options,
+            stresses=tuple(name for name in names if rng.random() < 0.6),
+            raft=msgspec.structs.replace(options.raft, **QUICK_ELECTIONS)
+            if not options.network.regions_us
+            else options.raft,
+        )
+    weight = max(1, len(options.fault_kinds))
+    return msgspec.structs.replace(options, fault_kinds=options.fault_kinds + (REELECTIONS,) * weight)
 
 
 def _with_mode(options: WorldOptions) -> WorldOptions:
@@ -519,6 +543,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return SNAPSHOTS
     if sql and derive(seed, ORDERED_IDS).random() < ORDERED_IDS_SHARE:
         return ORDERED_IDS
+    if sql and derive(seed, PARENTS).random() < PARENTS_SHARE:
+        return PARENTS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 

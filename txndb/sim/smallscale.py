@@ -20,6 +20,7 @@ from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
+from txndb.sim.lock_races import HASTY_DROPS, LATE_ANSWERS
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
@@ -119,6 +120,8 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
         "slow_slots": ((Variant(slots, "first_position", _first_position_long_ago),), seed % 4 == 3),
         "pieces": (PIECES, seed % 2 == 1),
+        "late_answers": (LATE_ANSWERS, False),
+        "hasty_drops": (HASTY_DROPS, False),
         "overload": (overloaded(seed, always=True), bool(overloaded(seed))),
     }
     if stresses is None:

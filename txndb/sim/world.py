@@ -217,6 +217,7 @@ class World:
                 self.loop.problems.append,
                 lambda: EPOCH_US + self.loop.now_us,
                 clocks_hold=options.real_time_holds,
+                counts=self.trace.counts,
             ),
         )
 

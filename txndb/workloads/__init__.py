@@ -23,6 +23,7 @@ from txndb.workloads.monotonic import Monotonic
 from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
 from txndb.workloads.orderedids import OrderedIds
+from txndb.workloads.parents import Parents
 from txndb.workloads.paths import Paths
 from txndb.workloads.queue import Queue
 from txndb.workloads.readers import Readers
@@ -52,6 +53,7 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "multi-register": MultiRegister,
     "mutex": Mutex,
     "ordered-ids": OrderedIds,
+    "parents": Parents,
     "paths": Paths,
     "queue": Queue,
     "readers": Readers,

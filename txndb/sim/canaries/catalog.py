@@ -40,6 +40,7 @@ from txndb.sim.canaries.scenes import (
     USUAL_RAFT,
     Scene,
     migrating,
+    reclaiming,
 )
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.network import NetworkOptions
@@ -577,6 +578,38 @@ CANARIES: Final = (
         "D10",
         "a catalog query reads its transaction's possibly outdated version",
         script="stories/D10_catalog_query",
+    ),
+    Canary(
+        "Y1",
+        "gateways report no locks to a new leader",
+        scene=migrating("").but(
+            "kill_leader", workload_parameters=(("migrators", 0), ("think_s", 0.08)), seconds=1.5
+        ),
+        caught_by="checker of application",
+    ),
+    Canary(
+        "Y2",
+        "locks are wounded or dropped without a recall",
+        scene=reclaiming("hasty_drops", pause_share=0.4),
+        caught_by="continuity of locks",
+    ),
+    Canary(
+        "Y2-revoke",
+        "a reclaim does not revoke the tokens of nodes that have not answered",
+        scene=reclaiming(pause_share=0.3, pause_s=4.0).but(seconds=15.0),
+        caught_by="continuity of locks",
+    ),
+    Canary(
+        "Y3",
+        "a gateway keeps a grant that arrives after its report",
+        scene=reclaiming("late_answers"),
+        caught_by="continuity of locks",
+    ),
+    Canary(
+        "Y4",
+        "recovery aborts a prepared attempt without a recall",
+        scene=reclaiming("late_answers", "hasty_drops", audit_share=0.4).but(seconds=15.0),
+        caught_by="continuity of locks",
     ),
     Canary(
         "Y5",

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings
+from txndb.resources.limits import CATALOG_LEASE_US
 from txndb.sim.clients import ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
@@ -132,6 +133,21 @@ STREAM: Final = BACKGROUND.but(streams=True)
 SUBSCRIPTION: Final = BACKGROUND.but(subscribes=True)
 JOBS: Final = BACKGROUND.but("job", seconds=15.0)
 AT_REST: Final = BACKGROUND.but(seconds=0.1)
+
+
+def reclaiming(*stresses: str, **parameters: float) -> Scene:
+    """Return a scene in which the locks of the parents workload meet one election after another."""
+    usual = {"parents_in_use": 3, "pause_s": 2.0, "pause_share": 0.0, "audit_share": 0.0}
+    return Scene(
+        "parents",
+        "reelections",
+        workload_parameters=tuple((usual | parameters).items()),
+        stresses=stresses,
+        clients=10,
+        seconds=6.0,
+        fault_every_us=800_000,
+        catalog_lease_us=CATALOG_LEASE_US,
+    )
 
 
 def migrating(migrations: str) -> Scene:

@@ -32,6 +32,7 @@ from txndb.sim.watchers.log_size import LogSizeWatch
 from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.placement import shared_machine
 from txndb.sim.watchers.promises import WatchedReplica
+from txndb.sim.watchers.reclaims import CountingReportedSpans
 
 _LOOK_US: Final = 1_000
 _LOOKS_US: Final = 3_000_000
@@ -254,6 +255,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     assert isinstance(node, WatchedNode)
     if shared.promises is not None:
         node.lock_watch = shared.promises.locks
+        node.sender.reported = CountingReportedSpans(shared.trace.counts)
     return node
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.network import Link
+from txndb.sim.machine.process import NodeCore
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.watchers.moments import PollSchedule
 
@@ -22,6 +23,8 @@ _TRANSFER_US: Final = 200_000
 _REIGNS_MAX: Final = 8
 _CATCH_UP_S: Final = 0.5
 """The time that a node gets to catch up once its messages are unblocked, and the leader to serve some reads."""
+_RECLAIM_S: Final = 0.7
+"""A former leader that stays silent for this long after the election misses the reclaim of locks."""
 _COMMIT_LOOKS_MAX: Final = 2_000
 
 
@@ -42,6 +45,39 @@ async def short_reigns(scene: Scene) -> None:
             silent = _silence(scene, host, range_id, term, silent)
     finally:
         scene.network.unblock(silent)
+
+
+async def reelections(scene: Scene) -> None:
+    """Depose one leader after another of the range with the most locked keys, after each has served for a moment.
+
+    A lock that one leader has taken away must not come back under a later one (rule Y2).
+    """
+    range_id = _most_locked_range(scene)
+    for _ in range(2 + scene.rng.randrange(_REIGNS_MAX)):
+        found = await _next_leader(scene, range_id, 0)
+        if found is None or any(
+            scene.network.is_blocked(*link) for one in scene.hosts for link in _from(scene, one)
+        ):
+            return  # Two silent nodes at once might prevent any election.
+        host, term = found
+        silent = _silence(scene, host, range_id, term, [])
+        try:
+            await _next_leader(scene, range_id, term)
+            await asyncio.sleep(scene.rng.choice((0, 0, _RECLAIM_S)))
+        finally:
+            scene.network.unblock(silent)
+        await asyncio.sleep(scene.rng.uniform(0.1, _CATCH_UP_S))
+
+
+def _most_locked_range(scene: Scene) -> int:
+    key_counts = [
+        (sum(len(entry.points) for entry in holder.locks.entries.values()), range_id)
+        for host in scene.hosts
+        if host.ready and isinstance(host.core, NodeCore)
+        for range_id, slot in host.core.node.store.slots.items()
+        if (holder := slot.replica.leaseholder) is not None and holder.locks.entries
+    ]
+    return max(key_counts)[1] if key_counts else _any_range(scene)
 
 
 async def first_commit(scene: Scene) -> None:
@@ -219,6 +255,7 @@ def _commit(host: SimHost, range_id: int) -> int:
 
 FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
     "short_reigns": short_reigns,
+    "reelections": reelections,
     "first_commit": first_commit,
     "voters_restart": voters_restart,
     "lost_handover": lost_handover,

@@ -25,6 +25,7 @@ These checks only observe, and have no effect on a run.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, cast
 
@@ -39,6 +40,7 @@ from txndb.ranges.command import (
     IngestCommand,
     OnePhaseCommand,
     PrepareCommand,
+    RevokeLocksCommand,
 )
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Handle, Leaseholder, at_once
@@ -52,6 +54,7 @@ from txndb.sim.watchers.locks import LockWatch
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.parallel import ParallelCommits
 from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
+from txndb.sim.watchers.reclaims import count_reclaims
 from txndb.sim.watchers.scans import judge_scan
 
 _DRIFT_MAX_US: Final = 60_000_000
@@ -65,15 +68,21 @@ class Promises:
     """
 
     def __init__(
-        self, problem: Callable[[str], None], true_us: Callable[[], int], *, clocks_hold: bool
+        self,
+        problem: Callable[[str], None],
+        true_us: Callable[[], int],
+        *,
+        clocks_hold: bool,
+        counts: Counter[str] | None = None,
     ) -> None:
         """`problem` receives each violation, and `true_us` is a perfect wall clock. `clocks_hold` means that no clock
-        is ever off by more than the error bound without reporting it.
+        is ever off by more than the error bound without reporting it. Rare events are added to `counts`.
         """
         self._true_us = true_us
         self._problem = problem
         self._clocks_hold = clocks_hold
         self.parallel = ParallelCommits(problem, self._is_early)
+        self.counts: Counter[str] = Counter() if counts is None else counts
         began_us = true_us()
         self.locks = LockWatch(lambda: (true_us() - began_us) / 1e6)
         self.failovers = 0
@@ -254,6 +263,7 @@ class WatchedReplica(Replica):
         self._leaseholder = leaseholder
         if leaseholder is not None:
             self._grants = GrantTap(self._promises.locks, leaseholder)
+            count_reclaims(leaseholder, self._promises.counts)
 
     def validate(self) -> None:
         if not self.touched:
@@ -294,6 +304,8 @@ class WatchedReplica(Replica):
         holder = self.leaseholder
         if holder is not None and self._raft.lease_until_us > holder.clock.source.monotonic_us():
             self._grants.on_proposal(command)
+        if isinstance(command, RevokeLocksCommand) and not command.revokes_others:
+            self._promises.counts["revocation"] += 1
         staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # its bound is set later
         if holder is not None and isinstance(command, _FIXING_COMMANDS) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
