@@ -22,6 +22,7 @@ from txndb.sim.canaries.scenes import (
     IDLING,
     JOBS,
     LOSSY_NETWORK,
+    LOST_LOCKS,
     MIGRATIONS,
     MOVES,
     OVERLOADED,
@@ -134,7 +135,7 @@ CANARIES: Final = (
         "K1",
         "an unknown lock token gets a new entry instead of an error",
         besides=("R3",),
-        scene=CONTENDED.but("transfer", "kill_leader", seconds=2.0),
+        scene=LOST_LOCKS,
         caught_by="checker of cycle",
     ),
     Canary(
@@ -516,7 +517,7 @@ CANARIES: Final = (
         "R3",
         "a commit's spans are not checked against its lock token",
         besides=("K1",),
-        scene=CONTENDED.but("transfer", "kill_leader", seconds=2.0),
+        scene=LOST_LOCKS,
         caught_by="checker of cycle",
     ),
     Canary(

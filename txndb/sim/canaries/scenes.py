@@ -107,6 +107,15 @@ class Scene:
 BANK: Final = Scene("bank")
 APPEND: Final = Scene("append")
 CONTENDED: Final = Scene("cycle", think_us=10_000, seconds=0.5)
+LOST_LOCKS: Final = Scene(
+    "cycle",
+    "reelections",
+    client=ClientOptions(dawdle=0.15, dawdle_max_us=2_000_000),
+    reader_yield_ms=-1,
+    seconds=6.0,
+    catalog_lease_us=CATALOG_LEASE_US,
+)
+"""The idle clients of a silenced leader miss the reclaim of their locks, and then go on."""
 DEPOSED_LEADERS: Final = Scene("register", "isolate_busiest", raft=WIDE_RAFT, fault_lasts_us=1_500_000)
 POWER_CUTS: Final = Scene(
     "set",
