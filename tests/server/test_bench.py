@@ -138,6 +138,11 @@ def test_demo_stays_consistent_when_a_node_is_killed(tmp_path: Path) -> None:
     assert result["total_before"] == result["total_after"]
     assert result["ambiguous"] == result["wrong_totals"] == 0
     assert result["killed_node"] in (1, 2, 3)
+    assert (
+        result["survival"]["survived"]
+        <= result["survival"]["open_transactions"]
+        <= result["survival"]["clients"]
+    )
     assert result["transfers"] > 0
 
 

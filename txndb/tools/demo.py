@@ -35,6 +35,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.host.wheels import is_left_out
 from txndb.server.peers.rpc import RpcClient
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+from txndb.tools.survival import Survival, SurvivalResult
 
 ACCOUNTS: Final = 1000
 SPLITS: Final = (250, 500, 750)
@@ -91,6 +92,7 @@ class DemoResult(msgspec.Struct, frozen=True, omit_defaults=True):
     killed_node: int
     report: ReportResult | None = None
     regions: tuple[RegionResult, ...] = ()
+    survival: SurvivalResult | None = None
 
 
 @dataclass
@@ -148,6 +150,7 @@ class Demo:
         self.kill = kill
         self.tally = Tally()
         self.killed_node = 0
+        self._survival = Survival()
         self._left_down: LocalNode | None = None
         self._rand = random.Random()
         self._began_s = 0.0
@@ -226,6 +229,7 @@ class Demo:
             ledger=ledger,
             nodes=len(self.cluster.nodes),
             killed_node=self.killed_node,
+            survival=self._survival.result() if self.kill else None,
         )
 
     async def _open_accounts(self, conn: Connection) -> None:
@@ -242,12 +246,14 @@ class Demo:
         while self.elapsed_s < self.seconds:
             try:
                 async with await connect(self._node(gateway)) as conn:
+                    self._survival.on_connect(number, self._node(gateway))
                     await self._resolve(conn)
                     while self.elapsed_s < self.seconds:
-                        await self._transfer(conn)
+                        await self._transfer(conn, number)
                         if self._pause_s:
                             await asyncio.sleep(self._rand.uniform(0, 2 * self._pause_s))
             except _LOST:
+                self._survival.on_error(number)
                 gateway += 1
                 await asyncio.sleep(RECONNECT_S)
 
@@ -255,7 +261,7 @@ class Demo:
         nodes = self.cluster.nodes
         return nodes[gateway % len(nodes)]
 
-    async def _transfer(self, conn: Connection) -> None:
+    async def _transfer(self, conn: Connection, client: int) -> None:
         """Run one transfer, retrying until it commits, the time is over or the connection is lost."""
         source, target = self._rand.sample(range(ACCOUNTS), 2)
         amount = self._rand.randint(1, 9)
@@ -266,6 +272,7 @@ class Demo:
                 await conn.execute("BEGIN")
                 move = "UPDATE accounts SET balance = balance + %s WHERE id = %s"
                 await conn.execute(move, (-amount, source))
+                self._survival.on_lock(client)
                 await conn.execute(move, (amount, target))
                 await conn.execute(
                     "INSERT INTO transfers VALUES (%s, %s, %s, %s)", (name, source, target, amount)
@@ -273,8 +280,10 @@ class Demo:
                 committing = True
                 await conn.execute("COMMIT")
                 self.tally.committed()
+                self._survival.on_commit(client)
                 return
             except Error as e:
+                self._survival.on_error(client)
                 if (
                     e.fields.get("C") == SqlState.TRANSACTION_RESOLUTION_UNKNOWN
                 ):  # reported by the gateway, not by the driver
@@ -332,6 +341,7 @@ class Demo:
         victim = await self._leader()
         self.killed_node = victim.info.node
         self.tally.phase = f"node {self.killed_node} killed"
+        self._survival.on_kill(victim)
         await asyncio.to_thread(victim.kill)
         if stays_down:
             self._left_down = victim
@@ -435,6 +445,17 @@ def describe(result: DemoResult) -> list[tuple[str, str]]:
         ("ambiguous outcomes", f"{result.ambiguous} ({result.resolved} resolved after the gateway's death)"),
         ("replicas agree", verdict(result.replicas_agree)),
     ]
+    if survival := result.survival:
+        lines += [
+            (
+                "open transactions survived",
+                f"{survival.survived} of {survival.open_transactions} on other nodes",
+            ),
+            (
+                "clients that saw an error",
+                f"{survival.clients_with_errors} of {survival.clients} on other nodes",
+            ),
+        ]
     if report := result.report:
         lines += [
             (
