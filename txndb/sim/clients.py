@@ -317,22 +317,12 @@ class Client(RecordingClient):
         self._reader_yield_ms = reader_yield_ms
         self._timeout_us = timeout_us
         self.behavior = behavior
-        self.machine = 0
-        """The machine to which the client last tried to connect."""
         self._loop = hosts[0].shared.loop
 
     async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
         if not isinstance(self._connection, SimConnection):
             raise ConnectionLostError("the connection was lost during the transaction")
         return await self._connection.pipeline(sql, parameters)
-
-    async def connection(self) -> SimConnection:
-        """Connect if necessary, for a workload that sends each `statement` itself and retries nothing."""
-        return cast(SimConnection, await self._connected())
-
-    def note_commit(self) -> None:
-        """Note that the next `statement` commits, so that losing the connection leaves the outcome unknown."""
-        self._commit_sent = True
 
     async def _open(self) -> SimConnection:
         hosts = [host for host in self._hosts if not host.lost]

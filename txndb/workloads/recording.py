@@ -77,6 +77,8 @@ class RecordingClient(ABC):
         self.rng = rng
         self.operations_ok = 0
         self.retries = 0
+        self.machine = 0
+        """The machine to which the client last tried to connect."""
         self._history = history
         self._count = count
         self._clients = clients
@@ -175,6 +177,14 @@ class RecordingClient(ABC):
 
     async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
         return [await self.statement(sql, params) for params in parameters]
+
+    async def connection(self) -> OpenConnection:
+        """Connect if necessary, for a workload that sends each `statement` itself and retries nothing."""
+        return await self._connected()
+
+    def note_commit(self) -> None:
+        """Note that the next `statement` commits, so that losing the connection leaves the outcome unknown."""
+        self._commit_sent = True
 
     async def leave(self) -> None:
         """Disconnect; the next transaction goes to any gateway."""

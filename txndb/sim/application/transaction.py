@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from txndb.errors import TxndbError
-from txndb.sim.clients import Client, ConnectionLostError, SimConnection
+from txndb.workloads.api import ConnectionLostError
+from txndb.workloads.recording import OpenConnection, RecordingClient
+
+CONNECT: Final = "(connect)"
+"""Stands for the statement in the step of a login."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -54,15 +58,15 @@ class Record(msgspec.Struct):
 class Transaction:
     """The statements of one block, or a single autocommit statement, of one client."""
 
-    def __init__(self, client: Client, record: Record, think_s: float) -> None:
+    def __init__(self, client: RecordingClient, record: Record, think_s: float) -> None:
         self.rng = client.rng
         self.record = record
         self._client = client
         self._think_s = think_s
 
-    async def connect(self) -> SimConnection:
+    async def connect(self) -> OpenConnection:
         """Return the client's connection, after logging in if it has none."""
-        with self._recorded("(connect)", ()):
+        with self._recorded(CONNECT, ()):
             return await self._client.connection()
 
     @asynccontextmanager

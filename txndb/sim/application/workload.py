@@ -1,6 +1,6 @@
-"""Assigns the application's requests and migrations to the simulator's clients, and checks the totals.
+"""Assigns the application's requests and migrations to clients, and checks the totals.
 
-Unlike those in `txndb.workloads`, this workload runs only in the simulator, because its checker must know the faults.
+Unlike those in `txndb.workloads`, this workload has a checker that must be told of the faults.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from txndb.sim.application.conditions import Conditions
 from txndb.sim.application.migrations import MIGRATIONS, Migration
 from txndb.sim.application.requests import REQUESTS
 from txndb.sim.application.transaction import Record, Transaction
-from txndb.sim.clients import Client, SimConnection
 from txndb.workloads.api import SqlClient, wander
+from txndb.workloads.recording import OpenConnection, RecordingClient
 
 
 class Application:
@@ -34,8 +34,8 @@ class Application:
         self.requests = " ".join(request.__name__ for request in REQUESTS)
         self.conditions = Conditions()
         self.records: list[Record] = []
-        self._numbers: dict[Client, int] = {}
-        self._configured: dict[Client, SimConnection] = {}
+        self._numbers: dict[RecordingClient, int] = {}
+        self._configured: dict[RecordingClient, OpenConnection] = {}
         self._running: list[Migration] = []
         self._migrations_begun = 0
         self._stored: dict[str, int] = {}
@@ -46,7 +46,7 @@ class Application:
             await client.single(sql)
 
     async def operate(self, client: SqlClient) -> None:
-        assert isinstance(client, Client)
+        assert isinstance(client, RecordingClient)
         await wander(client, 0.03)
         if self._numbers.setdefault(client, len(self._numbers)) < self.migrators:
             await asyncio.sleep(client.rng.uniform(0, 0.4))
@@ -58,7 +58,7 @@ class Application:
         [request] = client.rng.choices(allowed, [REQUESTS[one] for one in allowed])
         await self._run(client, request.__name__, request)
 
-    async def _migrate(self, client: Client, name: str) -> None:
+    async def _migrate(self, client: RecordingClient, name: str) -> None:
         migration = MIGRATIONS[name]
         self._migrations_begun += 1
         self._running.append(migration)
@@ -68,7 +68,9 @@ class Application:
             await asyncio.sleep(client.rng.uniform(0, 0.2))
         self._running.remove(migration)
 
-    async def _run(self, client: Client, kind: str, body: Callable[[Transaction], Awaitable[None]]) -> bool:
+    async def _run(
+        self, client: RecordingClient, kind: str, body: Callable[[Transaction], Awaitable[None]]
+    ) -> bool:
         async def perform() -> None:
             record = Record(kind, is_migration=kind in MIGRATIONS)
             self.records.append(record)

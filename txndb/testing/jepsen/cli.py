@@ -17,6 +17,7 @@ import msgspec
 
 from txndb.errors import StoreError
 from txndb.host.wheels import require_rocksdict
+from txndb.sim.options import APPLICATION
 from txndb.testing.jepsen.nemesis import NEMESES
 from txndb.testing.jepsen.plan import plan_rounds, unavailable
 from txndb.testing.jepsen.report import RoundReport, RunReport, over_all
@@ -43,7 +44,7 @@ def _choice(known: tuple[str, ...], value: str) -> tuple[str, ...]:
 
 def _workloads(context: click.Context, parameter: click.Parameter, value: str) -> tuple[str, ...]:
     del context, parameter
-    names = _choice(tuple(MAKERS), value)
+    names = tuple(MAKERS) if value == "all" else _choice((*MAKERS, APPLICATION), value)
     if not names:
         raise click.BadParameter("at least one workload is required")
     return names
@@ -61,7 +62,7 @@ def _nemeses(context: click.Context, parameter: click.Parameter, value: str) -> 
     required=True,
     callback=_workloads,
     metavar="W,…|all",
-    help="The workloads to run.",
+    help="The workloads to run. `application`, which never retries, is not part of all.",
 )
 @click.option(
     "--nemesis",
@@ -116,6 +117,8 @@ def command(
     for name in remove_leftovers():
         say(f"removed a leftover of an earlier run: {name}")
     missing = unavailable(nemeses)
+    if APPLICATION in workloads and "clock-beyond" in nemeses:
+        missing["clock-beyond"] = "the workload application needs clocks within their bound"
     for kind, why in sorted(missing.items()):
         say(f"skipped: {kind}: {why}")
     rounds = plan_rounds(

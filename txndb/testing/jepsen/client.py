@@ -144,7 +144,7 @@ class WireConnection:
         if self.broken or not state:
             return ConnectionLostError(f"node {self.node}: {state} {error}")
         if state == RetryError.sqlstate:
-            return RetryError(error.message)
+            return RetryError(error.message, detail=error.detail)
         return SqlError(state, error.message, detail=error.detail)
 
 
@@ -178,10 +178,11 @@ class WireClient(RecordingClient):
     async def _open(self) -> WireConnection:
         gateways = self._nodes.gateways()
         if not gateways:
+            self.machine = 0
             raise ConnectionLostError("no node is available")
-        self._gateway = await WireConnection.open(
-            self.rng.choice(gateways), self.rng, self._timeout_s, tls=self._tls
-        )
+        gateway = self.rng.choice(gateways)
+        self.machine = gateway[0]
+        self._gateway = await WireConnection.open(gateway, self.rng, self._timeout_s, tls=self._tls)
         if self.locking:  # A transaction that yields reads without locks.
             await self._gateway.execute("SET txndb.reader_yield_after = -1")
         return self._gateway

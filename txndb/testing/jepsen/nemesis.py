@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
@@ -44,6 +44,10 @@ class JournalEntry(msgspec.Struct):
     to_s: float
     kind: str
     what: str
+    ended: tuple[int, ...] = ()
+    """The nodes whose processes the fault may end."""
+    silent: tuple[int, ...] = ()
+    """The nodes that it may keep from answering the others in time."""
 
 
 class Journal:
@@ -133,9 +137,13 @@ class FaultContext:
         return 1 if draw < 0.65 or node_count < 3 else 2 if draw < 0.92 else node_count
 
     @contextmanager
-    def fault(self, kind: str, what: str) -> Iterator[None]:
+    def fault(
+        self, kind: str, what: str, *, ended: Iterable[int] = (), silent: Iterable[int] = ()
+    ) -> Iterator[None]:
         """Record a fault that lasts for the duration of the block."""
         entry = self.journal.begin(kind, what)
+        entry.ended = tuple(ended)
+        entry.silent = tuple(silent)
         try:
             yield
         finally:
@@ -148,7 +156,7 @@ class FaultContext:
 def kill(context: FaultContext) -> None:
     """SIGKILL some nodes, and start them again."""
     victims = context.victims(context.victim_count())
-    with context.fault("kill", f"nodes {victims}"):
+    with context.fault("kill", f"nodes {victims}", ended=victims):
         for node in victims:
             context.fleet.kill(node)
         context.hold()
@@ -158,7 +166,7 @@ def kill(context: FaultContext) -> None:
 def term(context: FaultContext) -> None:
     """Stop a node with SIGTERM, so that it drains and transfers its leases, and start it again."""
     for node in context.victims(1):
-        with context.fault("term", f"node {node}"):
+        with context.fault("term", f"node {node}", ended=[node]):
             code = context.fleet.stop(node)
             if code:
                 context.fleet.problems.append(f"node {node} exited with status {code} on SIGTERM")
@@ -169,7 +177,7 @@ def term(context: FaultContext) -> None:
 def pause(context: FaultContext) -> None:
     """Pause some nodes with SIGSTOP for a while, so that they resume with stale state."""
     victims = context.victims(context.victim_count())
-    with context.fault("pause", f"nodes {victims}"):
+    with context.fault("pause", f"nodes {victims}", silent=victims):
         try:
             for node in victims:
                 context.fleet.pause(node)
@@ -185,7 +193,7 @@ def disk_full(context: FaultContext) -> None:
     if not small:
         return
     node = context.rng.choice(small)
-    with context.fault("disk-full", f"node {node}"):
+    with context.fault("disk-full", f"node {node}", ended=[node]):
         context.fleet.fill_disk(node)
         context.hold()
         context.fleet.release_disk(node)
@@ -199,7 +207,12 @@ def disk_stall(context: FaultContext) -> None:
     """Stall the disks of some nodes for a while. Sometimes kill those nodes before their writes have finished."""
     victims = context.victims(context.victim_count())
     ends_with_kill = context.rng.random() < 0.25
-    with context.fault("disk-stall", f"nodes {victims}{', then killed' * ends_with_kill}"):
+    with context.fault(
+        "disk-stall",
+        f"nodes {victims}{', then killed' * ends_with_kill}",
+        ended=victims if ends_with_kill else (),
+        silent=victims,
+    ):
         try:
             for node in victims:
                 context.fleet.stall_disk(node)
@@ -224,7 +237,7 @@ def membership(context: FaultContext) -> None:
         small = context.fleet.setup.small_disks
         node = next((n for n in context.victims(9) if n not in small), 0)
         if node:
-            with context.fault("membership", f"node {node} is stopped for good"):
+            with context.fault("membership", f"node {node} is stopped for good", ended=[node]):
                 context.fleet.stop(node, forever=True)
                 context.hold()
 
@@ -239,12 +252,26 @@ def partition(context: FaultContext) -> None:
     if len(nodes) < 2:
         return
     name, links = draw_partition(context.rng, nodes, context.fleet.leaders)
-    with context.fault("partition", name):
+    with context.fault("partition", name, silent=cut_off(nodes, links)):
         context.fleet.links.block(links)
         try:
             context.hold()
         finally:
             context.fleet.links.unblock(links)
+
+
+def cut_off(nodes: Sequence[int], links: Sequence[Link]) -> list[int]:
+    """Return the nodes that cut links part from the majority, or if there are none, those that need a relay."""
+    minority = [
+        node
+        for node in nodes
+        if 2 * sum((node, other) in links or (other, node) in links for other in nodes) >= len(nodes)
+    ]
+    return minority or _ends_of(links)
+
+
+def _ends_of(links: Sequence[Link]) -> list[int]:
+    return sorted({node for link in links for node in link})
 
 
 def draw_partition(
@@ -284,7 +311,7 @@ def delay(context: FaultContext) -> None:
     if not links:
         return
     seconds = context.rng.choice(_DELAYS_S)
-    with context.fault("delay", f"{seconds * 1000:g} ms on {len(links)} links"):
+    with context.fault("delay", f"{seconds * 1000:g} ms on {len(links)} links", silent=_ends_of(links)):
         context.fleet.links.delay(links, seconds)
         try:
             context.hold()
@@ -298,7 +325,7 @@ def loss(context: FaultContext) -> None:
     if not links:
         return
     percent = context.rng.choice(_LOSSES)
-    with context.fault("loss", f"{percent} % on {len(links)} links"):
+    with context.fault("loss", f"{percent} % on {len(links)} links", silent=_ends_of(links)):
         context.fleet.links.lose(links, percent)
         try:
             context.hold()

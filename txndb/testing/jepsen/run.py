@@ -31,8 +31,10 @@ import msgspec
 from txndb.checkers.history import History, Op
 from txndb.errors import StoreError, TxndbError
 from txndb.resources.limits import STATEMENT_TIMEOUT_US
+from txndb.sim.options import APPLICATION
 from txndb.sim.seeds import derive
 from txndb.testing.jepsen import disk, namespaces
+from txndb.testing.jepsen.application import JournalConditions, RealApplication
 from txndb.testing.jepsen.client import UnknownOutcome, WireClient
 from txndb.testing.jepsen.fleet import Fleet, NodeState, Setup, tracebacks
 from txndb.testing.jepsen.links import NETNS, Links, ProxyLinks
@@ -126,16 +128,22 @@ class Runner:
         self.plan = plan
         self.directory = directory
         self.history = History()
-        self.workload: Workload = MAKERS[plan.workload](derive(plan.seed, "workload"))
         self.violations: list[str] = []
         self.ambiguous: list[UnknownOutcome] = []
         self.counts: Counter[str] = Counter()
         self._say = say
         self._began_s = time.monotonic()
         self._journal = Journal(directory / "nemesis.jsonl", self._began_s)
+        self.workload = self._make_workload()
         self._clients: list[WireClient] = []
         self._fault_window_s = (0.0, 0.0)
         self._stopping = False
+
+    def _make_workload(self) -> Workload:
+        rng = derive(self.plan.seed, "workload")
+        if self.plan.workload == APPLICATION:
+            return RealApplication(rng, JournalConditions(self._journal.entries, self._began_s))
+        return MAKERS[self.plan.workload](rng)
 
     async def run(self) -> RoundReport:
         """Run the round and return its report. The directory's files are written in any case."""
