@@ -31,7 +31,7 @@ from txndb.sim.run import Request
 from txndb.sim.world import Report
 
 IN_GATE = """T2 T4 S1 G1 G8 G15 append-unchecked stale-lease ack-before-persist L1 L2 P1 P4 P6 P8 D6 M3 M4 X8 K8 K11
-    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4"""
+    A1 A2 A3 A4 D11 D11-parent U3 U4 U5 I1 I1-catalog S3 S3-facts B2 Q4 Y2 Y3 Y4"""
 """The gate runs these canaries and the cheapest ones, and `make release-check` runs the others."""
 
 

@@ -85,8 +85,6 @@ class Promises:
         self.counts: Counter[str] = Counter() if counts is None else counts
         began_us = true_us()
         self.locks = LockWatch(lambda: (true_us() - began_us) / 1e6)
-        self.failovers = 0
-        """How many leaders have begun to serve without the locks of their predecessors."""
         self._terms: dict[RangeId, tuple[int, str]] = {}
         """For each range, the latest term in which a read was answered, and the node that answered."""
         self._read_ts: dict[RangeId, Timestamp] = {}
@@ -384,13 +382,6 @@ class WatchedReplica(Replica):
         before = self.raft.config
         super().reconfigure(config)
         self._promises.on_placement(self._name, self.range_id, judge_change(self.raft, before))
-
-    def _maybe_serve(self, leaseholder: Leaseholder) -> None:
-        handover = self._handover_of(leaseholder.term)
-        was_serving = leaseholder.serving
-        super()._maybe_serve(leaseholder)
-        if leaseholder.serving and not was_serving:
-            self._promises.failovers += handover is None or not handover.fits(leaseholder.state.descriptor)
 
     def _on_split(self, leaseholder: Leaseholder | None, effect: Effect) -> None:
         right = effect.right
