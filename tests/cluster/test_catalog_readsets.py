@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
 from txndb.cluster.catalogleases.acquirer import Acquisition
-from txndb.cluster.catalogleases.messages import ChangeNotice, encode_message
+from txndb.cluster.catalogleases.messages import ChangeNotice, decode_message, encode_message
 from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import RetryError, SqlError
 from txndb.primitives.ids import NodeId, Timestamp
@@ -131,10 +131,18 @@ def _older_txn_proceeds_during_ddl(world: LeaseWorld) -> bool:
     """
     older, younger = world.connect(3), world.connect(3)
     world.execute(older, "BEGIN")
-    world.node(2).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
+    deliver = world.node(2).sql.leases.on_message
+
+    def lose_revocations(sender, payload):
+        message = decode_message(payload)
+        if not (isinstance(message, ChangeNotice) and message.last):
+            deliver(sender, payload)
+
+    world.node(2).sql.leases.on_message = lose_revocations
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT"))
     leases = world.node(3).sql.leases
     while leases._table.current is None or not leases._table.current.ended:
+        assert not alter.done()
         world.wait(0.01)
     waits = world.start(younger.execute("INSERT INTO t (k) VALUES (3)"))
     world.wait(0.1)

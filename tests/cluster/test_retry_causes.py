@@ -66,7 +66,7 @@ def test_gateway_misses_a_reclaim_during_the_commit(world):
     client = Client(world, 2, READ_COMMITTED, UPDATE)
     world.node(2).member_calls.answer(reclaims.SUBJECT, object, lambda _: asyncio.sleep(5))
     world.pause(1)
-    assert_fails(world, client, "COMMIT", RetryCause.COMMIT_INTERRUPTED)
+    assert_fails(world, client, "COMMIT", RetryCause.LEADER_CHANGE)
 
 
 def test_silent_gateway(world):

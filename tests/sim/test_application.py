@@ -83,3 +83,13 @@ def test_every_request_succeeds_and_is_counted() -> None:
     assert world.run().violation == ""
     assert {op.f for op in world.history.ops} == {request.__name__ for request in REQUESTS}
     assert "commits of transfer are stored" in world.workload.check(History())[0]
+
+
+@pytest.mark.parametrize(
+    ("is_migration", "seconds", "seen", "is_excused"),
+    [(True, 1, [FAULT], True), (False, 1, [FAULT], False), (True, 0.1, [FAULT], False), (True, 1, [], False)],
+)
+def test_wound_is_excused_only_at_a_migrations_delayed_commit(is_migration, seconds, seen, is_excused):
+    error = f"40001: {reasons.retry_error(reasons.OLDER_TRANSACTION)}"
+    record = Record("check", 1, is_migration, [Step("COMMIT", (), 100.0, 100.0 + seconds)], error)
+    assert (check([record], conditions_at(100.0, *seen)) == []) == is_excused

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from txndb.cluster.catalogleases.acquirer import GRACE_US
 from txndb.errors.retry_causes import MESSAGES, RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.sim.application.conditions import Condition, Conditions
@@ -70,6 +71,17 @@ def cluster_was_unavailable(record: Record, conditions: Conditions) -> bool:
     return has_cause and _met(record, conditions, Condition.FAULT)
 
 
+def migration_held_up_a_lease(record: Record, conditions: Conditions) -> bool:
+    """A fault has delayed a migration's commit, until an older transaction's lease acquisition wounded it (rule D6)."""
+    last = record.steps[-1]
+    is_slow_commit = (
+        record.is_migration and last.sql == "COMMIT" and last.ended_s - last.began_s >= GRACE_US / 1e6
+    )
+    return (
+        is_slow_commit and _aborted(record, RetryCause.WOUNDED) and _met(record, conditions, Condition.FAULT)
+    )
+
+
 def version_was_old(record: Record, conditions: Conditions) -> bool:
     return record.error.startswith((SqlState.SERIALIZATION_FAILURE, SqlState.DEADLOCK_DETECTED)) and _met(
         record, conditions, Condition.OLD_VERSION
@@ -81,6 +93,7 @@ EXCUSES: Final[tuple[Callable[[Record, Conditions], bool], ...]] = (
     gateway_ended,
     gateway_was_silent,
     cluster_was_unavailable,
+    migration_held_up_a_lease,
     version_was_old,
 )
 

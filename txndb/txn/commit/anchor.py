@@ -77,7 +77,12 @@ class AnchorClient:
         """
         if self.transmissions.ambiguous:
             # An earlier copy may have committed the attempt, so a refusal of this one proves nothing.
-            return response if isinstance(response, api.Outcome) else await self.ask_outcome()
+            outcome = response if isinstance(response, api.Outcome) else await self.ask_outcome()
+            if isinstance(response, api.Wounded) and outcome.status == api.OutcomeStatus.ABORTED:
+                self._attempt.fail(
+                    response.reason, response.key, response.winner
+                )  # The error will name this cause.
+            return outcome
         if isinstance(response, api.Outcome):
             if response.status == api.OutcomeStatus.UNKNOWN_TOO_OLD:  # The only copy had no effect (M6).
                 raise self._attempt.fail(reasons.OUTLIVED_RETENTION)
