@@ -10,6 +10,7 @@ from tests.support.replication import consumer
 from txndb.cluster import lost_ranges
 from txndb.cluster.quorum_recovery import QuorumRecovery
 from txndb.errors import TxndbError
+from txndb.ranges import api
 from txndb.sql.catalog.store import SYSTEM
 
 SCHEMA = (
@@ -165,11 +166,17 @@ def test_lost_range_is_never_read_as_empty_even_if_a_node_restarts_during_recove
 def test_ddl_that_was_committing_in_a_lost_range_does_not_block_startup_after_recovery():
     world = with_lonely_range()
     world.sql("BEGIN", "UPDATE part SET v = 0 WHERE k = 60", "CREATE TABLE made (k int)")
-    world.pause(4)
+    handle = world.node(4).store.handle
+
+    def lose_prepares(range_id, request, *rest):
+        return None if isinstance(request, api.Prepare) else handle(range_id, request, *rest)
+
+    world.node(4).store.handle = lose_prepares
     committing = world.start(world.session.execute("COMMIT"))
     world.until(
         lambda: any(slot.replica.state.prepares for slot in world.node(1).store.slots.values()), step_s=0.01
     )
+    world.pause(4)
     committing.cancel()
     recovered(world)
     assert world.refusal("TABLE part") == LOST

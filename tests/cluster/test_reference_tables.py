@@ -116,10 +116,10 @@ def test_a_write_waits_for_an_older_user(begin):
 
 
 @both_levels
-def test_a_write_aborts_a_younger_user(begin):
+def test_a_write_aborts_a_younger_serializable_user(begin):
     world, writer, younger, _ = shop()
     world.execute(writer, begin, RAISE)
-    world.execute(younger, begin, ORDER)
+    world.execute(younger, "BEGIN", ORDER)
     world.execute(writer, "COMMIT")
     assert sqlstate_of(world, younger, "COMMIT") == "40001"
 
@@ -146,9 +146,16 @@ def test_a_delete_that_began_before_a_foreign_key_existed_leaves_no_orphan():
     world, migration, deleter, buyer = shop()
     world.execute(migration, "BEGIN", "CREATE TABLE picks (product int REFERENCES products)")
     world.execute(deleter, READ_COMMITTED, "DELETE FROM products WHERE id = 1")
-    world.execute(migration, "COMMIT")
-    world.execute(buyer, "INSERT INTO picks VALUES (1)")
-    assert sqlstate_of(world, deleter, "COMMIT") == "40001"
+    migrating = world.start(migration.execute("COMMIT"))
+    world.wait(0.5)
+    assert not migrating.done()
+    deleting = world.start(deleter.execute("COMMIT"))
+    world.wait(5)
+    is_deleted = deleting.exception() is None
+    assert is_deleted != (migrating.exception() is None)
+    assert world.execute(buyer, "SELECT to_regclass('picks') IS NULL, count(*) = 19 FROM products") == [
+        (is_deleted,) * 2
+    ]
 
 
 @pytest.mark.parametrize("begin", ["BEGIN", READ_ONLY])
@@ -225,23 +232,21 @@ def test_a_renewal_moves_the_timestamp_of_misses():
     world.execute(session, "COMMIT")
 
 
-def test_an_older_writer_wounds_a_younger_one_that_waits_for_it_at_read_committed():
+def test_a_reader_may_write_after_a_younger_writer_at_read_committed():
     world, older, younger, _ = shop()
     world.execute(older, READ_COMMITTED, PRICE)
     world.execute(younger, READ_COMMITTED, RAISE)
     committing = world.start(younger.execute("COMMIT"))
     world.execute(older, RAISE, "COMMIT")
-    with pytest.raises(TxndbError) as raised:
-        world.finish(committing)
-    assert raised.value.code == "40001"
-    assert world.at(3, PRICE) == [(11,)]
+    world.finish(committing)
+    assert world.at(3, PRICE) == [(12,)]
 
 
 def test_a_deadlock_through_the_commit_of_a_write_is_found():
     world, older, younger, _ = shop()
-    world.execute(older, READ_COMMITTED, PRICE, "SELECT pg_advisory_xact_lock(2)")
+    world.execute(older, READ_COMMITTED, ORDER, "SELECT pg_advisory_xact_lock(2)")
     world.execute(younger, READ_COMMITTED, "SELECT pg_advisory_xact_lock(1)", RAISE)
     committing = world.start(younger.execute("COMMIT"))
-    assert sqlstate_of(world, older, "SELECT pg_advisory_xact_lock(1)") == "40P01"
-    world.finish(committing)
-    assert world.at(3, PRICE) == [(11,)]
+    world.execute(older, "SELECT pg_advisory_xact_lock(1)", "COMMIT")
+    assert committing.exception().code == "40P01"
+    assert world.at(3, PRICE) == [(10,)]

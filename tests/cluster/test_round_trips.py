@@ -229,6 +229,7 @@ def test_foreign_key_check_fails_if_the_transaction_deleted_a_parent_row_that_it
 def test_commit_fails_if_a_cached_foreign_key_check_relied_on_a_lock_that_was_lost(begin):
     world, first, second = shop()
     world.execute(first, begin, "SELECT FROM parents WHERE k = 5 FOR UPDATE")
+    world.forbid_reclaim()
     world.restart(1)
     world.execute(second, "DELETE FROM parents WHERE k = 5")
     assert sqlstate_of(world, first, "INSERT INTO children VALUES (1, 1, 5, NULL)", "COMMIT") == "40001"

@@ -67,6 +67,9 @@ def test_cancel_during_a_commit_that_aborts_prevents_the_automatic_statement_ret
         world.finish(_start(world, session.execute("SET statement_timeout = '50ms'")))
     update = _start(world, session.execute("UPDATE t SET v = v + 1 WHERE k = 1"))
     _advance_until(world, lambda: any(attempt.state.is_sealed for attempt in transactions.values()))
+    for replica in world.node(leader).store.leaders():
+        for entry in replica.leaseholder.locks.entries.values():
+            entry.is_recalled = True  # Otherwise the commit would overtake the recall (Y2).
     wounding = _start(world, older.execute("UPDATE t SET v = 99 WHERE k = 1"), leader)
     if how == "cancel":
         session.cancel()

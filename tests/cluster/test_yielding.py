@@ -189,6 +189,7 @@ def test_reader_whose_gateway_does_not_answer_is_wounded() -> None:
 def test_reader_that_has_lost_a_lock_releases_its_other_locks_and_fails_to_commit() -> None:
     world = two_tables()
     reader = session(world, 2, DELAY, "BEGIN", READ_A)
+    world.forbid_reclaim()
     world.restart(1)
     world.at(3, WRITE_A)
     world.execute(reader, READ_B)

@@ -74,8 +74,7 @@ def test_transferred_locks_from_an_earlier_raft_term_are_discarded(world: LeaseW
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1")
     target = number % NODES + 1
     successor = world.node(target).store.slots[replica.range_id].replica
-    for attempt in world.node(target).transactions.values():
-        attempt.reclaims_locks = False
+    world.forbid_reclaim()
     seen: list[int] = []
     step = successor.step
 

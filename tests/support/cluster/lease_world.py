@@ -170,6 +170,12 @@ class LeaseWorld:
         host.start()
         self._until_ready(host)
 
+    def forbid_reclaim(self) -> None:
+        """Make all open transactions lose their locks with their leaders, as if they had been recalled."""
+        for host in self.hosts:
+            for attempt in self.node(host.machine).transactions.values() if host.ready else ():
+                attempt.reclaims_locks = False
+
     def pause(self, number: int) -> None:
         incarnation = self.hosts[number - 1].incarnation
         assert incarnation is not None

@@ -85,9 +85,9 @@ def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
         kind = ""
 
         @contextmanager
-        def fault(self, kind: str, what: str) -> Iterator[None]:
+        def fault(self, kind: str, what: str, **victims) -> Iterator[None]:
             self.kind = kind
-            with super().fault(kind, what):
+            with super().fault(kind, what, **victims):
                 yield
 
         def hold(self) -> None:

@@ -10,6 +10,8 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from txndb.cluster.catalogleases import compat
 from txndb.cluster.catalogleases.acquirer import Acquirer
 from txndb.cluster.catalogleases.announced import AnnouncedLocks
@@ -209,7 +211,11 @@ class NodeLeases:
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
         """Handle a lease message from another node."""
-        message = decode_message(payload)
+        try:
+            message = decode_message(payload)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            self._node.env.event(f"discarded a message from node {sender}: {error}")
+            return
         if isinstance(message, InUseReply | LeasesReturned | LockUsers):
             self._calls.on_reply(sender, message)
         elif isinstance(message, LockAnnouncement):

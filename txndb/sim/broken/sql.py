@@ -12,6 +12,7 @@ from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.newer_facts import NewerFacts
 from txndb.sql.catalog.store import sequence_key
+from txndb.sql.catalog.uses import NO_KEYS
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data import backfill
 from txndb.sql.executor.constraints import foreign_keys
@@ -30,6 +31,7 @@ from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.blocks.catalog_use import CatalogUse
+from txndb.sql.session.blocks.schema_locks import SchemaLocks
 from txndb.sql.session.blocks.snapshot_isolation import HiddenIndexes
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
@@ -150,6 +152,9 @@ async def _unchecked(self: PinnedSnapshot, keys: Sequence[bytes], lock: Lock = L
     """Break rule I1: ON CONFLICT may overwrite a row that is newer than the snapshot."""
 
 
+_WRITERS_NOT_SHUT_OUT = Variant(SchemaLocks, "missing_keys", lambda *given, **options: NO_KEYS)
+"""A metadata lock hides faults in rule D11, which must hold without it, as when a node misses its announcement."""
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "I1": [Variant(PinnedSnapshot, "require_unchanged", _unchecked)],
     "I1-catalog": [Variant(HiddenIndexes, "follow", lambda self, catalog: None)],
@@ -158,8 +163,11 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
-    "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False)],
-    "D11-parent": [Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False)],
+    "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False), _WRITERS_NOT_SHUT_OUT],
+    "D11-parent": [
+        Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False),
+        _WRITERS_NOT_SHUT_OUT,
+    ],
     "N2": [Variant(bounds, "group_bucket", lambda value, count: group_bucket(f"{value} ", count))],
     "N3": [Variant(backfill, "each_row", _each_row_of_first_span)],
     "N4": [Variant(sorting, "decode_table_prefix", _ids_without_skipping)],
