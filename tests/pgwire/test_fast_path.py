@@ -420,8 +420,8 @@ def test_aborted_transaction_under_snapshot_isolation_gets_40001_for_a_query_by_
     older.ask(frontend.query("ALTER ROLE root SET txndb.compatibility = postgres18"))
     younger = Client(stack, node, "on")
     older.ask(frontend.query("BEGIN; SET deadlock_timeout = 1; SELECT 1"))
-    younger.ask(frontend.query("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE heap"), *LOOK_UPS[:1] * 3)
-    older.ask(frontend.query("ALTER TABLE heap ADD c int; COMMIT"))
+    younger.ask(frontend.query("BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK heap"), *LOOK_UPS[:1] * 3)
+    older.ask(frontend.query("TABLE heap; COMMIT"))
     assert states_in(*younger.ask(LOOK_UPS[0])) == ([b"40001"], b"E")
 
 

@@ -56,9 +56,11 @@ def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
 
 
 def test_G11_range_with_the_fewest_live_voters_is_repaired_first():
-    world = PlaceWorld(5, spare=1, rebalance=False)
+    world = PlaceWorld(5, spare=1, localities=["zone=home"], rebalance=False)
+    world.sql("ALTER RANGE default CONFIGURE ZONE USING lease_preferences = '[[+zone=home]]'")
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 5")
     world.until(lambda: [len(one.sure_nodes()) for one in world.node(1).descriptors()] == [5, 3, 5, 3])
+    world.until(lambda: world.leases()[0] == 4)
     world.join(6)
     last = world.ranges()[-1]
     world.hosts[max(last.nodes()) - 1].kill()
