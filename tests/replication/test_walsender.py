@@ -6,8 +6,10 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.replication.consumer import CREATE_SLOT, Consumer, ServerError, changes, error_of
 from txndb.cluster.feed.idle_ranges import IdleRanges
 from txndb.encoding.keys import KEY_MAX, TABLES
+from txndb.errors import UnavailableError
 from txndb.pgwire import frontend
 from txndb.sql.replication.positions import current_lsn
+from txndb.sql.replication.sorting import SortedChanges
 from txndb.sql.types.lsn import format_lsn
 from txndb.storage.changes import ChangePage
 
@@ -204,3 +206,22 @@ def test_using_a_slot_requires_the_replication_role_attribute(world):
         Consumer(world, 2, user="reader")
     world.at(1, "ALTER USER reader REPLICATION")
     assert Consumer(world, 2, user="reader").query("IDENTIFY_SYSTEM")[3] == "defaultdb"
+
+
+def test_position_confirmed_ahead_of_the_stream_does_not_release_its_history(world, monkeypatch):
+    world.at(1, "INSERT INTO t VALUES (1)")
+    received_earlier = now(world)
+    world.at(1, "INSERT INTO t VALUES (2)")
+
+    async def fail(*args):
+        raise UnavailableError("the range has no leader")
+
+    with monkeypatch.context() as outage:
+        outage.setattr(SortedChanges, "collect", fail)
+        consumer = Consumer(world, 2).start()
+        consumer.confirm(received_earlier)
+        world.wait(10)
+    assert keys(consumer.read_to(now(world))) == [1, 2]
+    world.wait(2)
+    confirmed = world.at(1, "SELECT confirmed_flush_lsn::text FROM pg_replication_slots")
+    assert confirmed == [(format_lsn(received_earlier),)]

@@ -82,18 +82,23 @@ class Claim:
         return slot
 
     async def keep_storing(self, stored: Slot) -> None:
-        """Store the consumer's position about once a second, until the stream stops."""
+        """Store the consumer's position about once a second, until the stream stops.
+
+        A consumer may confirm what an earlier connection received. That is stored only once this stream has passed it,
+        because the slot must protect the history that the stream still reads (rule X16).
+        """
         heartbeat_us = min(HEARTBEAT_US, self._kv.limits.idle_slot_us // 4)
         while self.use.state != STOPPING:  # A commit that succeeds absorbs a cancellation.
             await asyncio.sleep(STORE_INTERVAL_S)
             is_due = self._kv.clock.time.now_us() - stored.read_us >= heartbeat_us
-            if is_due or self.use.flushed_lsn > stored.confirmed_lsn:
+            position = min(self.use.flushed_lsn, self.use.sent_lsn)
+            if is_due or position > stored.confirmed_lsn:
                 with suppress(UnavailableError, OutcomeUnknownError):  # The next position includes this one.
-                    stored = await commit_alone(self._kv, partial(self._store, is_claimed=True))
+                    stored = await commit_alone(self._kv, partial(self._store, position, is_claimed=True))
 
-    async def _store(self, txn: Txn, *, is_claimed: bool) -> Slot:
+    async def _store(self, position: int, txn: Txn, *, is_claimed: bool) -> Slot:
         slot = replace(
-            confirmed_up_to(self._kv, await self._read_own(txn), self.use.flushed_lsn),
+            confirmed_up_to(self._kv, await self._read_own(txn), position),
             read_us=self._kv.clock.time.now_us(),
             is_claimed=is_claimed,
             sent_transactions=self.sent_transactions,
@@ -110,7 +115,10 @@ class Claim:
                 with best_effort(TimeoutError):
                     async with asyncio.timeout(RELEASE_TIMEOUT_S):
                         await commit_alone(
-                            self._kv, partial(self._store, is_claimed=self._is_own_temporary_slot)
+                            self._kv,
+                            partial(
+                                self._store, self.use.flushed_lsn, is_claimed=self._is_own_temporary_slot
+                            ),
                         )
         finally:
             self._unregister()
