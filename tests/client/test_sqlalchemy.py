@@ -120,3 +120,22 @@ async def test_async_sessions_retry_conflicts_and_stream_results() -> None:
         query = sa.select(Account.balance).where(Account.id > 0).order_by(Account.id)
         assert [balance async for balance in await session.stream_scalars(query)] == [2, 0, 0]
     await engine.dispose()
+
+
+def test_engine_works_with_the_plain_connections_of_a_creator(embedded: Any) -> None:
+    engine = sa.create_engine("txndb://", creator=embedded, pool_pre_ping=True, json_deserializer=len)
+    with engine.connect().execution_options(
+        isolation_level="READ COMMITTED", postgresql_readonly=True
+    ) as conn:
+        assert conn.get_isolation_level() == "READ COMMITTED"
+        with pytest.raises(sa.exc.DBAPIError, match="read-only"):
+            conn.exec_driver_sql("CREATE TABLE refused ()")
+    with engine.connect() as conn:
+        assert conn.scalar(sa.text("SHOW transaction_read_only; SELECT '%'")) == "off"
+        assert conn.scalar(sa.text("SELECT '[1]'::json")) == 3
+        series = sa.select(sa.func.generate_series(1, 3)).execution_options(yield_per=2)
+        assert list(conn.scalars(series)) == [1, 2, 3]
+        with pytest.raises(sa.exc.DBAPIError) as caught:
+            conn.exec_driver_sql("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
+        assert caught.value.connection_invalidated
+    engine.dispose()

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
 from typing import Self, TypeVar
 
 from txndb.aio.cursor import Cursor
 from txndb.aio.waiting import AsyncioWaiter
-from txndb.client.connection import ConnectionState
+from txndb.client.blocks import Transaction
+from txndb.client.connection_state import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
+from txndb.client.modes import Level
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
+from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.target import Route, TargetName
 from txndb.client.waiting import Steps
 from txndb.client.wire import RawResult, chunks_of
@@ -37,17 +41,49 @@ class Connection(ConnectionState):
         finally:
             steps.close()  # The coroutine has not started if the task was cancelled before its turn.
 
-    def cursor(self) -> Cursor:
+    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
         self.must_be_open()
-        return Cursor(self)
+        return Cursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
 
     async def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
         return await self.cursor().execute(sql, parameters)
 
+    async def executemany(self, sql: str, rows: Iterable[Parameters]) -> Cursor:
+        return await self.cursor().executemany(sql, rows)
+
+    async def set_autocommit(self, value: bool) -> None:
+        self.autocommit = value
+
+    async def set_isolation_level(self, value: Level) -> None:
+        self._set_psycopg_level(value)
+
+    async def set_read_only(self, value: bool | None) -> None:
+        self.read_only = value
+
+    async def set_deferrable(self, value: bool | None) -> None:
+        self.deferrable = value
+
+    @asynccontextmanager
+    async def transaction(
+        self, savepoint_name: str | None = None, force_rollback: bool = False
+    ) -> AsyncIterator[Transaction[Self]]:
+        block = Transaction(self, savepoint_name, force_rollback=force_rollback)
+        await self.in_turn(self._blocks.begin(block))
+        try:
+            yield block
+        except BaseException as error:
+            await self.in_turn(self._blocks.leave(block, error))
+            if not block.absorbs(error):
+                raise
+        else:
+            await self.in_turn(self._blocks.leave(block, None))
+
     async def commit(self) -> None:
+        self._blocks.must_be_empty("commit")
         await self.in_turn(self._session.commit())
 
     async def rollback(self) -> None:
+        self._blocks.must_be_empty("rollback")
         await self.in_turn(self._session.rollback())
 
     async def close(self) -> None:
@@ -57,7 +93,9 @@ class Connection(ConnectionState):
         await self._session.cancel()
 
     async def clone(self, *, database: str = "", user: str = "") -> Connection:
-        return Connection(await self._session.clone(database, user))
+        connection = Connection(await self._session.clone(database, user))
+        connection._row_format = self._row_format
+        return connection
 
     async def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
         return await self.in_turn(self._session.notifications(timeout))
@@ -100,10 +138,15 @@ async def connect(
     password: str | None = None,
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
-    options: Mapping[str, str] | None = None,
+    options: Mapping[str, str] | str | None = None,
     memory: str | None = None,
     route: Route | None = None,
     compatibility: str | None = None,
+    isolation_level: Level = "",
+    read_only: bool | None = None,
+    deferrable: bool | None = None,
+    row_factory: RowFactory | None = None,
+    **parameters: object,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
     where, connect_options = read_arguments(
@@ -118,5 +161,14 @@ async def connect(
         memory,
         route,
         compatibility,
+        **parameters,
     )
-    return Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))
+    connection = Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))
+    try:
+        connection.isolation_level = isolation_level
+        connection.set_session(readonly=read_only, deferrable=deferrable)
+        connection.row_factory = row_factory
+    except BaseException:
+        await connection.close()
+        raise
+    return connection

@@ -63,10 +63,10 @@ class Cursor(Results[CursorConnection]):
         return self
 
     async def __anext__(self) -> Row:
-        row = self._one()
-        if row is None:
+        rows = self._many(1)
+        if not rows:
             raise StopAsyncIteration
-        return row
+        return rows[0]
 
     async def __aenter__(self) -> Self:
         self._open()

@@ -6,6 +6,7 @@ database, which it starts through `txndb.server.embedded`.
 
 from __future__ import annotations
 
+from txndb.client.blocks import Rollback, Transaction
 from txndb.client.connection import Connection, connect
 from txndb.client.cursor import Cursor
 from txndb.client.errors import (
@@ -22,7 +23,9 @@ from txndb.client.errors import (
     TransactionRetryError,
     Warning,
 )
+from txndb.client.modes import IsolationLevel
 from txndb.client.retry import run_transaction, transaction
+from txndb.client.rows import Row, class_row, dict_row, namedtuple_row, scalar_row, tuple_row
 from txndb.client.values import (
     BINARY,
     DATETIME,
@@ -61,22 +64,31 @@ __all__ = [
     "IntegrityError",
     "InterfaceError",
     "InternalError",
+    "IsolationLevel",
     "Json",
     "Multirange",
     "NotSupportedError",
     "OperationalError",
     "ProgrammingError",
     "Range",
+    "Rollback",
+    "Row",
     "Time",
     "TimeFromTicks",
     "Timestamp",
     "TimestampFromTicks",
+    "Transaction",
     "TransactionRetryError",
     "Warning",
     "apilevel",
+    "class_row",
     "connect",
+    "dict_row",
+    "namedtuple_row",
     "paramstyle",
     "run_transaction",
+    "scalar_row",
     "threadsafety",
     "transaction",
+    "tuple_row",
 ]

@@ -6,106 +6,25 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import TracebackType
 from typing import Self, TypeVar
 
-from txndb.client import errors
+from txndb.client.blocks import Transaction
+from txndb.client.connection_state import ConnectionState as ConnectionState
 from txndb.client.cursor import Cursor
 from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.embedded_dialer import EmbeddedDialer
-from txndb.client.errors import ProgrammingError
-from txndb.client.loading import Loaders
+from txndb.client.modes import Level
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
+from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.target import Route, TargetName
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
 
 T = TypeVar("T")
-
-
-class ConnectionState:
-    """The base class of blocking and asyncio connections, with the properties and methods that never block."""
-
-    Warning = errors.Warning
-    Error = errors.Error
-    InterfaceError = errors.InterfaceError
-    DatabaseError = errors.DatabaseError
-    DataError = errors.DataError
-    OperationalError = errors.OperationalError
-    IntegrityError = errors.IntegrityError
-    InternalError = errors.InternalError
-    ProgrammingError = errors.ProgrammingError
-    NotSupportedError = errors.NotSupportedError
-
-    def __init__(self, session: ProtocolSession) -> None:
-        self._session = session
-        self.replaying = threading.Lock()
-        """Held by `run_transaction` while it runs a transaction and its retries on this connection."""
-
-    @property
-    def closed(self) -> bool:
-        """Whether `close` was called."""
-        return self._session.closed
-
-    @property
-    def autocommit(self) -> bool:
-        """Whether each statement commits on its own."""
-        return self._session.autocommit
-
-    @autocommit.setter
-    def autocommit(self, value: bool) -> None:
-        if self.in_transaction:
-            raise ProgrammingError("autocommit cannot change inside a transaction")
-        self._session.autocommit = value
-
-    @property
-    def status(self) -> str:
-        """The transaction status: "I" idle, "T" in a transaction, "E" in a failed one."""
-        return self._session.status
-
-    @property
-    def lost(self) -> bool:
-        """Whether the connection to the server was lost during a transaction. Statements fail until `rollback`."""
-        return self._session.lost
-
-    @property
-    def in_transaction(self) -> bool:
-        """Whether a transaction is open, failed or not."""
-        return self.status != "I"
-
-    @property
-    def stored_password(self) -> str:
-        """The password from PGPASSWORD or the password file with which this connection has logged in, or ""."""
-        return self._session.wire.stored_password
-
-    @property
-    def where(self) -> str:
-        """The current server, as user@host:port/database or user@embedded/database."""
-        return self._session.dialer.where
-
-    @property
-    def parameters(self) -> dict[str, str]:
-        """The run-time parameters that the server has reported through ParameterStatus, such as `server_version`."""
-        return dict(self._session.wire.parameters)
-
-    @property
-    def notices(self) -> list[str]:
-        """The notices received since this property was last read, each as "SEVERITY:  text". Reading clears them."""
-        pending = self._session.wire.notices
-        self._session.wire.notices = []
-        return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in pending]
-
-    @property
-    def loaders(self) -> Loaders:
-        """The converters from result values to Python values for this connection."""
-        return self._session.loaders
-
-    def must_be_open(self) -> None:
-        """Raise `InterfaceError` if `close` was called."""
-        self._session.must_be_open()
 
 
 class Connection(ConnectionState):
@@ -142,10 +61,13 @@ class Connection(ConnectionState):
         with self._turn():
             return finish(steps)
 
-    def cursor(self) -> Cursor:
+    def _commit_for_autocommit(self) -> None:
+        self.commit()
+
+    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
         """Return a new cursor."""
         self.must_be_open()
-        return Cursor(self)
+        return Cursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
         """Execute the statement on a new cursor and return that cursor."""
@@ -153,15 +75,50 @@ class Connection(ConnectionState):
         cursor.execute(sql, parameters)
         return cursor
 
+    def executemany(self, sql: str, rows: Iterable[Parameters]) -> Cursor:
+        """Execute the statement for each row of parameters on a new cursor, and return that cursor."""
+        return self.cursor().executemany(sql, rows)
+
+    def set_autocommit(self, value: bool) -> None:
+        self.autocommit = value
+
+    def set_isolation_level(self, value: Level) -> None:
+        """Assign `isolation_level`. sqlite3 has no such method, so None always selects the default level."""
+        self._set_psycopg_level(value)
+
+    def set_read_only(self, value: bool | None) -> None:
+        self.read_only = value
+
+    def set_deferrable(self, value: bool | None) -> None:
+        self.deferrable = value
+
+    @contextmanager
+    def transaction(
+        self, savepoint_name: str | None = None, force_rollback: bool = False
+    ) -> Iterator[Transaction[Self]]:
+        """Run a block in a transaction, or under a savepoint if one is open. An exception rolls the block back."""
+        block = Transaction(self, savepoint_name, force_rollback=force_rollback)
+        self._in_turn(self._blocks.begin(block))
+        try:
+            yield block
+        except BaseException as error:
+            self._in_turn(self._blocks.leave(block, error))
+            if not block.absorbs(error):
+                raise
+        else:
+            self._in_turn(self._blocks.leave(block, None))
+
     def commit(self) -> None:
         """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
 
         If the connection is lost during COMMIT, raise SQLSTATE 08007: the transaction may or may not have committed.
         """
+        self._blocks.must_be_empty("commit")
         self._in_turn(self._session.commit())
 
     def rollback(self) -> None:
         """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
+        self._blocks.must_be_empty("rollback")
         self._in_turn(self._session.rollback())
 
     def close(self) -> None:
@@ -174,7 +131,9 @@ class Connection(ConnectionState):
 
     def clone(self, *, database: str = "", user: str = "") -> Connection:
         """Open another connection to the same cluster or embedded node, by default with the same database and user."""
-        return Connection(finish(self._session.clone(database, user)))
+        connection = Connection(finish(self._session.clone(database, user)))
+        connection._row_format = self._row_format
+        return connection
 
     def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
         """Return the NOTIFY messages received since the last call. If there are none, wait up to `timeout` seconds for
@@ -226,10 +185,15 @@ def connect(
     password: str | None = None,
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
-    options: Mapping[str, str] | None = None,
+    options: Mapping[str, str] | str | None = None,
     memory: str | None = None,
     route: Route | None = None,
     compatibility: str | None = None,
+    isolation_level: Level = "",
+    read_only: bool | None = None,
+    deferrable: bool | None = None,
+    row_factory: RowFactory | None = None,
+    **parameters: object,
 ) -> Connection:
     """Open a connection.
 
@@ -239,6 +203,9 @@ def connect(
     `memory` is the memory budget of an embedded database, such as "512MB". `route` is a tablespace and a group
     key, such as ("shop", 42). The connection then goes to the node that leads this key, if that node can be reached.
     `compatibility="postgres18"` selects the defaults, isolation levels and system catalog of PostgreSQL 18.
+
+    `isolation_level`, `read_only`, `deferrable` and `row_factory` set the connection's attributes. `parameters` are
+    libpq's, such as `host`, `port` and `dbname`. They override the target's, and name a cluster if there is no target.
     """
     where, connect_options = read_arguments(
         target,
@@ -252,5 +219,14 @@ def connect(
         memory,
         route,
         compatibility,
+        **parameters,
     )
-    return Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))
+    connection = Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))
+    try:
+        connection.isolation_level = isolation_level
+        connection.set_session(readonly=read_only, deferrable=deferrable)
+        connection.row_factory = row_factory
+    except BaseException:
+        connection.close()
+        raise
+    return connection

@@ -79,10 +79,11 @@ class Cursor(Results[CursorConnection]):
         return self
 
     def __next__(self) -> Row:
+        position = self._at
         row = self.fetchone()
-        if row is None:
+        if row is None and self._at <= position:  # A row factory may return None for a row.
             raise StopIteration
-        return row
+        return row  # type: ignore[return-value]
 
     next = __next__
 

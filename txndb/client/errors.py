@@ -4,6 +4,7 @@ server's ErrorResponse.
 
 from __future__ import annotations
 
+import sys
 import warnings
 from typing import Final
 
@@ -16,7 +17,13 @@ class ConnectionWarning(UserWarning):
 
 
 def warn(message: str) -> None:
-    warnings.warn(message, ConnectionWarning, stacklevel=2)
+    """Issue a `ConnectionWarning` at the line of the program that has called the driver."""
+    frame = sys._getframe()
+    level = 1
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith(("txndb.client.", "txndb.aio.")):
+        frame = frame.f_back
+        level += 1
+    warnings.warn(message, ConnectionWarning, stacklevel=level)
 
 
 class Warning(Exception):

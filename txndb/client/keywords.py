@@ -7,6 +7,7 @@ that is not listed here is sent to the server as a session setting.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from txndb.client.errors import InterfaceError, warn
@@ -43,6 +44,18 @@ _REFUSED: Final = (
     *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
 )
 KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
+
+
+def read_keyword_arguments(arguments: Mapping[str, object]) -> list[tuple[str, str]]:
+    """Convert keyword arguments of `connect` to the pairs of a connection string. None stands for no value."""
+    for name in arguments:
+        if name not in KEYWORDS:
+            raise TypeError(f"connect() got an unexpected keyword argument {name!r}")
+    return [(name, _argument_text(value)) for name, value in arguments.items() if value is not None]
+
+
+def _argument_text(value: object) -> str:
+    return ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
 
 
 def read_parameters(url: Url) -> dict[str, str]:

@@ -13,6 +13,8 @@ Invariants:
 3. Only one caller at a time uses a session, except to cancel or close it. The locks of the connections ensure this.
 4. If the server rejects a cached prepared statement as missing or outdated, the statement is prepared and sent again,
    but only if no transaction was open before it, so that no earlier work is lost.
+5. The transaction modes are sent with each BEGIN. Under autocommit, they are made the session's defaults before the
+   first statement on each connection. So they hold after a failover.
 """
 
 from __future__ import annotations
@@ -28,7 +30,9 @@ from txndb.client import errors
 from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.embedded_dialer import EmbeddedDialer
 from txndb.client.errors import DatabaseError, InterfaceError
+from txndb.client.keywords import read_keyword_arguments
 from txndb.client.loading import Loaders
+from txndb.client.modes import SessionDefaults, TransactionModes
 from txndb.client.placeholders import Parameters, place
 from txndb.client.prepared import PreparedStatements
 from txndb.client.routing import dialer_for
@@ -48,6 +52,7 @@ must fit in the socket's buffers.
 
 _STALE: Final = frozenset((SqlState.INVALID_SQL_STATEMENT_NAME, SqlState.FEATURE_NOT_SUPPORTED))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
+_RESETS: Final = ("RESET", "DISCARD")
 
 
 class ConnectOptions(msgspec.Struct, frozen=True):
@@ -68,15 +73,20 @@ def read_arguments(
     password: str | None = None,
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
-    options: Mapping[str, str] | None = None,
+    options: Mapping[str, str] | str | None = None,
     memory: str | None = None,
     route: Route | None = None,
     compatibility: str | None = None,
+    **parameters: object,
 ) -> tuple[Target, ConnectOptions]:
     """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
     if paramstyle not in ("pyformat", "qmark"):
         raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
-    parsed = parse_target(target)
+    if database is not None and parameters.get("dbname") is not None:
+        raise InterfaceError("database and dbname mean the same: give only one of them")
+    if isinstance(options, str):
+        options = {"options": options}
+    parsed = parse_target(target, read_keyword_arguments(parameters) if parameters else None)
     if memory is not None and not parsed.embedded:
         raise InterfaceError("memory applies only to an embedded database; start a server with --memory")
     changes = {"user": user, "password": password, "database": database, "memory": memory}
@@ -111,7 +121,9 @@ class ProtocolSession:
     def __init__(self, dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions, wire: Wire) -> None:
         self.dialer = dialer
         self.wire = wire
-        self.autocommit = connect_options.autocommit
+        self.modes = TransactionModes(autocommit=connect_options.autocommit)
+        self.ended_count = 0
+        """The number of calls of `commit` and `rollback`."""
         self.closed = False
         self.lost = False
         self.reconnects = True
@@ -119,7 +131,7 @@ class ProtocolSession:
         self._waiter = waiter
         self._options = connect_options
         self._statements = PreparedStatements()
-        self._begin_message = _BEGIN
+        self._defaults = SessionDefaults()
 
     @staticmethod
     async def connect(target: Target, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
@@ -142,17 +154,21 @@ class ProtocolSession:
         """Open another session to the same cluster or embedded node."""
         self.must_be_open()
         text_bytes(database + user)
-        connect_options = msgspec.structs.replace(self._options, autocommit=self.autocommit)
-        return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, connect_options)
+        session = await ProtocolSession.open(self.dialer.share(database, user), self._waiter, self._options)
+        session.modes = self.modes.copy()
+        return session
 
     async def close(self, waiter: Waiter | None = None) -> None:
         """Close the session. Closing the last session of an embedded node also stops the node, and waits for that
         through `waiter`, which defaults to the session's own `Waiter`.
         """
         if not self.closed:
+            was_in_transaction = self.status == "T"
             self.closed = True
             self.wire.close()
             await (waiter or self._waiter).call(self.dialer.close, lambda _: None)
+            if was_in_transaction:
+                self.modes.check_abandoned_transaction()
 
     async def end(self, *, commit: bool) -> None:
         """Commit or roll back the open transaction and close the session, at the end of a `with` block."""
@@ -160,6 +176,9 @@ class ProtocolSession:
             return
         try:
             if commit:
+                self.modes.record_command(
+                    "COMMIT"
+                )  # A `with` block does not show that a transaction was expected.
                 await self.commit()
             elif not self.wire.closed:
                 # An inherited connection must not replace the exception, such as SystemExit, that ends a child.
@@ -200,11 +219,15 @@ class ProtocolSession:
             return "E" if self.lost else "I"
         return self.wire.status
 
-    def begin_with(self, modes: str) -> None:
-        """Set the transaction modes, such as "READ ONLY", that the session adds to BEGIN when it starts a transaction.
-        Unlike a setting made with SET, these modes still apply after a failover.
-        """
-        self._begin_message = frontend.query(f"BEGIN {modes}".rstrip())
+    async def begin(self) -> None:
+        """Begin a transaction now, also under autocommit."""
+        await self._ready_wire()
+        await self._roundtrip_on_any_node(self.modes.begin_message, 0)
+
+    def _record_end(self) -> None:
+        self.ended_count += 1
+        if self.modes.is_guessed:
+            self.modes.check_transaction_end(is_open=self.status != "I")
 
     async def commit(self) -> None:
         """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
@@ -212,6 +235,7 @@ class ProtocolSession:
         If the connection is lost during COMMIT, raise SQLSTATE 08007: the transaction may or may not have committed.
         """
         self.must_be_open()
+        self._record_end()
         if self.lost:
             self.lost = False
             raise errors.lost("the connection was lost and the transaction with it")
@@ -232,6 +256,7 @@ class ProtocolSession:
     async def rollback(self) -> None:
         """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
         self.must_be_open()
+        self._record_end()
         self.lost = False
         await self.wire.end_copy()
         if not self.wire.closed and self.wire.status != "I":
@@ -264,9 +289,18 @@ class ProtocolSession:
             if not self.reconnects:
                 raise errors.lost("the server closed the connection")
             self._statements = PreparedStatements()
+            self._defaults = SessionDefaults()
             wire = self.wire = await self.dialer.open(self._options.settings, self._waiter)
             if self.closed:  # closed while reconnecting
                 wire.close()
+        applied = self._defaults.applied
+        if applied != self.modes.settings and wire.status == "I" and (applied or self.modes.autocommit):
+            try:
+                await self._defaults.apply(wire, self.modes.settings)
+            except errors.OperationalError as error:
+                if not self._absorb_if_not_run(error):
+                    raise
+                return await self._ready_wire()
         return wire
 
     async def _roundtrip(self, wire: Wire, request: bytes, extra: int) -> list[RawResult]:
@@ -301,9 +335,9 @@ class ProtocolSession:
         """Return the BEGIN message to send before the next statement, and the number of ReadyForQuery messages that it
         causes. Return (b"", 0) if autocommit is on or a transaction is already open.
         """
-        if self.autocommit or wire.status != "I":
+        if self.modes.autocommit or wire.status != "I":
             return b"", 0
-        return self._begin_message, 1
+        return self.modes.begin_message, 1
 
     async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results.
@@ -323,6 +357,10 @@ class ProtocolSession:
             self.lost = False
             raise errors.unknown_outcome(error) from error
         for answer in answers:
+            if self.modes.is_guessed:
+                self.modes.record_command(answer.tag)
+            if self._defaults.applied and answer.tag.startswith(_RESETS):
+                self._defaults.forget_values()
             if answer.tag.startswith(_RESHAPES):
                 self._statements.forget_all()
             elif answer.rows and (unknown := self.loaders.unknown_in(answer)):
@@ -374,7 +412,7 @@ class ProtocolSession:
         """
         text_bytes(sql)
         wire = await self._ready_wire()
-        own = self.autocommit and wire.status == "I"
+        own = self.modes.autocommit and wire.status == "I"
         begin, extra = self._begin(wire)
         answers: list[RawResult] = []
         batch: list[bytes] = []
@@ -384,7 +422,7 @@ class ProtocolSession:
             adapted = [adapt(value) for value in values]
             if len(batch) == BATCH_ROWS:
                 if own and not answers:
-                    begin = _BEGIN
+                    begin = self.modes.begin_message
                     extra = 1
                 answers += await self._roundtrip_on_any_node(begin + b"".join(batch) + frontend.SYNC, extra)
                 begin, extra = self._begin(self.wire)
@@ -405,11 +443,13 @@ class ProtocolSession:
         try:
             answers = await self._run_batches(sql, rows)
         except BaseException:
-            if self.autocommit and outside:
+            if self.modes.autocommit and outside and self.status != "I":
                 await self.rollback()
             raise
-        if self.autocommit and outside:
+        if self.modes.autocommit and outside and self.status != "I":
             await self.commit()
+        if answers:
+            self.modes.record_command(answers[-1].tag)
         return answers
 
     # COPY
@@ -426,10 +466,10 @@ class ProtocolSession:
     async def _ready_for_copy(self, sql: str) -> Wire:
         text_bytes(sql)
         wire = await self._ready_wire()
-        if not self.autocommit and wire.status == "I":
+        if not self.modes.autocommit and wire.status == "I":
             try:
                 with self._track_loss(wire, True):
-                    await wire.roundtrip(self._begin_message)
+                    await wire.roundtrip(self.modes.begin_message)
             except errors.OperationalError as error:
                 if not self._absorb_if_not_run(error):
                     raise
@@ -439,6 +479,7 @@ class ProtocolSession:
     async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
         """Run COPY … FROM STDIN and return the command tag."""
         wire = await self._ready_for_copy(sql)
+        self.modes.record_command("COPY")
         has_taken_data = False
 
         async def take_chunk() -> bytes | None:
@@ -490,7 +531,6 @@ class ProtocolSession:
 
 _COMMITS: Final = re.compile(r"(?:^|;)\s*+(?:COMMIT|END)\b", re.IGNORECASE)
 _ROLLS_BACK: Final = re.compile(r"\s*(?:ROLLBACK|ABORT)(?:\s+(?:WORK|TRANSACTION))?[\s;]*", re.IGNORECASE)
-_BEGIN: Final = frontend.query("BEGIN")
 _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC

@@ -3,17 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError
 from txndb.client.handover import HandedRows
 from txndb.client.loading import Loaders, precision_and_scale
+from txndb.client.rows import ResultHeader, RowFactory, RowFormat, RowMaker, row_format_of
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
 
 Row = tuple[Any, ...]
-Description = tuple[tuple[str, int, None, int | None, int | None, int | None, None], ...]
+
+
+class ColumnDescription(NamedTuple):
+    """An item of a cursor's `description`, with PEP 249's names. It prints as a plain tuple."""
+
+    name: str
+    type_code: int
+    display_size: None
+    internal_size: int | None
+    precision: int | None
+    scale: int | None
+    null_ok: None
+
+    def __repr__(self) -> str:
+        return repr(tuple(self))
+
+
+Description = tuple[ColumnDescription, ...]
 
 _COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FETCH", "MOVE", "MERGE"))
 
@@ -32,7 +50,13 @@ C = TypeVar("C", bound=ResultsConnection)
 class Results(Generic[C]):
     """The base class of blocking and asyncio cursors, with the properties and methods that never block."""
 
-    def __init__(self, connection: C) -> None:
+    _encoding = "utf-8"
+    """The factories in `psycopg.rows` decode the names in `pgresult` with this."""
+
+    def __init__(self, connection: C, row_format: RowFormat | None = None) -> None:
+        self._row_format = row_format
+        self._make_row: RowMaker | None = None
+        self._description: Description | None = None
         self._connection: C | None = connection
         self._answers: list[RawResult] = []
         self._columns: tuple[Column, ...] | None = None
@@ -43,6 +67,16 @@ class Results(Generic[C]):
         self._tag = ""
         self.arraysize = 1
         self.lastrowid = None
+
+    @property
+    def row_factory(self) -> RowFactory | None:
+        """The factory of the rows that are fetched from now on, or None for tuples."""
+        return self._row_format.factory if self._row_format else None
+
+    @row_factory.setter
+    def row_factory(self, factory: RowFactory | None) -> None:
+        self._row_format = row_format_of(factory)
+        self._make_row = None
 
     # attributes of the last result
 
@@ -56,7 +90,14 @@ class Results(Generic[C]):
         """Seven items per column (name, type OID, None, size, precision, scale, None), or None without a result set."""
         if self._columns is None:
             return None
-        return tuple(_describe(column) for column in self._columns)
+        if self._description is None:  # A row factory may ask for each row.
+            self._description = tuple(map(_describe, self._columns))
+        return self._description
+
+    @property
+    def pgresult(self) -> ResultHeader | None:
+        """The columns of the result set, for the factories in `psycopg.rows`."""
+        return None if self._columns is None else ResultHeader(self._columns)
 
     @property
     def result_columns(self) -> tuple[Column, ...]:
@@ -118,6 +159,8 @@ class Results(Generic[C]):
         self._rows = answer.rows
         self._tag = answer.tag
         self._columns = answer.columns
+        self._description = None
+        self._make_row = None
         if answer.columns is not None:
             # An application's connection wrapper may have no loaders.
             loaders = getattr(self._open(), "loaders", None) or Loaders()
@@ -159,11 +202,16 @@ class Results(Generic[C]):
         )
 
     def _one(self) -> Row | None:
-        rows = self._take(1)
-        return self._load(rows[0]) if rows else None
+        rows = self._many(1)
+        return rows[0] if rows else None
 
     def _many(self, size: int | None) -> list[Row]:
-        return [self._load(row) for row in self._take(self.arraysize if size is None else size)]
+        rows = [self._load(row) for row in self._take(self.arraysize if size is None else size)]
+        if self._row_format is None:
+            return rows
+        if self._make_row is None:
+            self._make_row = self._row_format.maker_for(self)
+        return list(map(self._make_row, rows))
 
     def _all(self) -> list[Row]:
         return self._many(len(self._rows))
@@ -185,14 +233,14 @@ class Results(Generic[C]):
         return dataframes.data_frame(self._must_have_rows(), self._take, self._open().loaders)
 
 
-def _describe(column: Column) -> tuple[str, int, None, int | None, int | None, int | None, None]:
+def _describe(column: Column) -> ColumnDescription:
     size: int | None = column.type_len if column.type_len >= 0 else None
     precision = scale = None
     if column.type_oid == 1700 and column.typmod >= 4:
         precision, scale = precision_and_scale(column.typmod)
     elif column.type_oid in (1042, 1043) and column.typmod >= 4:
         size = column.typmod - 4
-    return column.name, column.type_oid, None, size, precision, scale, None
+    return ColumnDescription(column.name, column.type_oid, None, size, precision, scale, None)
 
 
 def _count(tag: str) -> int:

@@ -66,14 +66,15 @@ def without_autocommit(conn: ConnectionState) -> Iterator[None]:
     """
     if conn.in_transaction or not conn.replaying.acquire(blocking=False):
         raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
-    autocommit = conn.autocommit
+    modes = conn.protocol_session.modes
+    autocommit = modes.autocommit
     try:
-        conn.autocommit = False
+        modes.autocommit = False
         yield
     finally:
         conn.replaying.release()
         if not conn.closed and not conn.in_transaction:
-            conn.autocommit = autocommit
+            modes.autocommit = autocommit
 
 
 @contextlib.contextmanager

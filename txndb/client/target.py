@@ -55,6 +55,7 @@ _SEMICOLON_KEYWORD: Final = re.compile(
 """Together, these two match the connection strings of ADO.NET and ODBC."""
 
 TargetName: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
+Pairs: TypeAlias = list[tuple[str, str]]
 Route: TypeAlias = tuple[str, int | str | UUID]
 """The name of a tablespace, and a group key in it."""
 
@@ -110,21 +111,38 @@ class Target(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, database=database or self.database, user=user or self.user)
 
 
-def parse_target(target: TargetName | None) -> Target:
+def parse_target(target: TargetName | None, overrides: Pairs | None = None) -> Target:
     """Parse a target. None or ":memory:" is in memory, a URL or a libpq connection string is a cluster, and anything
     else is a directory. A database that exists under the literal name always opens.
+
+    `overrides` are libpq's parameters, which replace those in the target. Without a target, they name a cluster.
     """
+    if overrides is None:
+        return _parse_name(target, [])
+    if not target:
+        return _cluster_target(Url([("", "")], [], DEFAULT_PORT), overrides)
+    parsed = _parse_name(target, overrides)
+    if not parsed.embedded:
+        return parsed
+    given = dict(overrides)
+    database = given.pop("dbname", "")
+    if given:
+        raise InterfaceError(f"an embedded database has no server, so it cannot take {' or '.join(given)}")
+    return parsed.with_login(database, "")
+
+
+def _parse_name(target: TargetName | None, overrides: Pairs) -> Target:
     if target is None or target == ":memory:":
         return Target()
     text = os.fsdecode(target)
     if text.startswith(SCHEMES):
-        return _parse_url(text)
+        return _cluster_target(_parse_url(text), overrides)
     if not os.path.isdir(os.path.join(text, "engine")):
         if text == ":memory:":
             return Target()
         if not isinstance(target, os.PathLike):
             if _is_keyword_string(text):
-                return _parse_keywords(text)
+                return _cluster_target(_parse_keywords(text), overrides)
             _check_directory_name(text)
         if _BROKEN_URL.match(text):
             raise _invalid_target(text)
@@ -195,7 +213,7 @@ def _without_secrets(url: str) -> str:
     return f"{scheme}{'...@' if at else ''}{_PARAMETERS.sub('?...', location)}"
 
 
-def _parse_keywords(text: str) -> Target:
+def _parse_keywords(text: str) -> Url:
     try:
         pairs = parse_keyword_string(text)
     except ValueError as error:
@@ -204,19 +222,18 @@ def _parse_keywords(text: str) -> Target:
         raise InterfaceError(
             "invalid connection string: write lower-case keywords, and separate them by spaces"
         )
-    return _cluster_target(Url([("", "")], pairs, POSTGRES_PORT))
+    return Url([("", "")], pairs, POSTGRES_PORT)
 
 
-def _parse_url(text: str) -> Target:
+def _parse_url(text: str) -> Url:
     try:
-        url = parse_url(text, UrlDialect.DRIVER)
+        return parse_url(text, UrlDialect.DRIVER)
     except ValueError as error:
         raise InterfaceError(f"invalid URL: {error}") from None
-    return _cluster_target(url)
 
 
-def _cluster_target(url: Url) -> Target:
-    given = read_parameters(url)
+def _cluster_target(url: Url, overrides: Pairs) -> Target:
+    given = read_parameters(url) | read_parameters(Url([], overrides, url.default_port))
     hosts = _hosts(url, given)
     enforced, unenforced = read_variables(given, has_unix_socket=any(host[:1] == "/" for host, _ in hosts))
     given |= enforced

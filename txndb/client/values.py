@@ -146,19 +146,47 @@ _ADAPTERS: Final[dict[type, Callable[[Any], Adapted]]] = {
 }
 
 
+def _numpy_time(value: Any) -> Adapted:
+    """Encode a datetime64 or a timedelta64, to the microsecond. NaT is NULL."""
+    if value.dtype.name.endswith(("[ns]", "[ps]", "[fs]", "[as]")):
+        value = value.astype(f"{value.dtype.kind}8[us]")
+    plain = value.item()
+    if isinstance(plain, int):
+        raise DataError(f"{value!r} has no equivalent in Python", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW)
+    return adapt(plain)
+
+
+_NUMPY_ADAPTERS: Final[dict[str, Callable[[Any], Adapted]]] = {
+    "bool": _ADAPTERS[bool],
+    "bool_": _ADAPTERS[bool],
+    "integer": lambda value: _int(int(value)),
+    **dict.fromkeys(("float16", "float32"), lambda value: (700, repr(float(value)).encode())),
+    "floating": lambda value: adapt(float(value)),
+    "datetime64": _numpy_time,
+    "timedelta64": _numpy_time,
+}
+"""The adapters for NumPy's scalars. They are found by the names of the classes, so that NumPy need not be imported."""
+
+
 def adapt(value: object) -> Adapted:
     """Convert a Python value to a query parameter, and return its type OID and its bytes (None for NULL). OID 0 lets
     the server infer the type. A bytea is in binary format, and every other type is in text format.
     """
     adapter = _ADAPTERS.get(type(value))
     if adapter is None:
-        for base in type(value).__mro__:
-            if base in _ADAPTERS:
-                return _ADAPTERS[base](value)
-        raise NotSupportedError(
-            f"cannot send a value of type {type(value).__name__}", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
-        )
+        adapter = _inherited_adapter(type(value))
     return adapter(value)
+
+
+def _inherited_adapter(value_type: type) -> Callable[[Any], Adapted]:
+    for base in value_type.__mro__:
+        if base in _ADAPTERS:
+            return _ADAPTERS[base]
+        if base.__module__ == "numpy" and base.__name__ in _NUMPY_ADAPTERS:
+            return _NUMPY_ADAPTERS[base.__name__]
+    raise NotSupportedError(
+        f"cannot send a value of type {value_type.__name__}", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
+    )
 
 
 # PEP 249's constructors and type objects

@@ -6,7 +6,6 @@ lets them wait for coroutines through `await_`.
 
 from __future__ import annotations
 
-import itertools
 from typing import Any, Self, TypeVar
 
 from sqlalchemy import util
@@ -17,6 +16,7 @@ from txndb.client import Connection, Cursor
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession
 from txndb.client.results import Row
+from txndb.client.rows import RowFactory, row_format_of
 from txndb.client.waiting import BLOCKING, Steps, finish
 
 T = TypeVar("T")
@@ -40,7 +40,7 @@ class StreamingCursor(PooledCursor):
 
     server_side = True
 
-    def __init__(self, connection: PooledConnection, name: str) -> None:
+    def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)
         self.name = name
         self._owner = connection
@@ -50,7 +50,7 @@ class StreamingCursor(PooledCursor):
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
         hold = "WITH HOLD" if self._held else "WITHOUT HOLD"
         super().execute(f"DECLARE {self.name} NO SCROLL CURSOR {hold} FOR {sql}", parameters)
-        self._declared_in = self._owner.ended_count
+        self._declared_in = self._owner.protocol_session.ended_count
         return super().execute(f"FETCH 0 FROM {self.name}")  # for the description
 
     def _fetch(self, count: int | str) -> list[Row]:
@@ -72,52 +72,23 @@ class StreamingCursor(PooledCursor):
         declared_in = self._declared_in
         self._declared_in = None
         # Closing a cursor that ended with its transaction would fail the next transaction.
-        exists = declared_in is not None and (self._held or declared_in == owner.ended_count)
+        exists = declared_in is not None and (self._held or declared_in == owner.protocol_session.ended_count)
         if exists and not owner.closed and owner.status != "E":
             super().execute(f"CLOSE {self.name}")
         super().close()
 
 
 class PooledConnection(Connection):
-    """A connection in a SQLAlchemy pool. It remembers the transaction modes to send with BEGIN, such as the isolation
-    level. It never reconnects by itself, because the pool must initialize each new session.
-    """
+    """A connection in a SQLAlchemy pool. It never reconnects by itself."""
 
     def __init__(self, session: ProtocolSession) -> None:
         super().__init__(session)
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
         session.reconnects = False
-        self.modes: dict[str, str] = {}
-        self.ended_count = 0
-        self._cursor_numbers = itertools.count(1)
 
-    @property
-    def broken(self) -> bool:
-        """Whether the connection to the server is closed."""
-        return self._session.wire.closed
-
-    def set_mode(self, aspect: str, words: str) -> None:
-        """Set a transaction mode to send with BEGIN from now on. `words` is its SQL, such as "READ ONLY", or empty for
-        the default. It replaces the earlier mode for the same `aspect`, such as "access".
-        """
-        self.modes[aspect] = words
-        self._session.begin_with(" ".join(self.modes.values()))
-
-    def cursor(self) -> Cursor:
+    def cursor(self, *, row_factory: RowFactory | None = None) -> Cursor:
         self.must_be_open()
-        return PooledCursor(self)
-
-    def streaming_cursor(self) -> StreamingCursor:
-        """Return a server-side cursor, for `stream_results`."""
-        return StreamingCursor(self, f"txndb_cursor_{next(self._cursor_numbers)}")
-
-    def commit(self) -> None:
-        self.ended_count += 1
-        super().commit()
-
-    def rollback(self) -> None:
-        self.ended_count += 1
-        super().rollback()
+        return PooledCursor(self, self._row_format if row_factory is None else row_format_of(row_factory))
 
 
 class AwaitingConnection(PooledConnection, AdaptedConnection):

@@ -1,11 +1,14 @@
 """SQLAlchemy dialects for txndb's blocking and asyncio drivers, derived from the PostgreSQL dialect.
 
-Their `name` stays "postgresql", so that Alembic, `postgresql_where=` and `with_variant` treat them as PostgreSQL.
+Their `name` stays "postgresql", so that Alembic, `postgresql_where=` and `with_variant` treat them as PostgreSQL. The
+blocking dialect works with any `txndb.Connection`, because an engine's `creator` may supply one.
 """
 
 from __future__ import annotations
 
+import itertools
 import threading
+from collections.abc import Callable
 from typing import Any, Final
 
 from sqlalchemy import event, pool
@@ -20,7 +23,13 @@ from txndb.client.routing import dialer_for
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.sqlalchemy.columntypes import COLUMN_TYPES
-from txndb.sqlalchemy.connections import AwaitingConnection, PooledConnection, await_
+from txndb.sqlalchemy.connections import (
+    AwaitingConnection,
+    PooledConnection,
+    PooledCursor,
+    StreamingCursor,
+    await_,
+)
 from txndb.sqlalchemy.urls import arguments_of
 
 _JSON_OIDS: Final = (114, 3802)
@@ -51,8 +60,14 @@ class _EmbeddedNodes:
 
 
 class _ExecutionContext(PGExecutionContext):
+    def create_default_cursor(self) -> Any:
+        connection: Any = self._dbapi_connection.dbapi_connection
+        return PooledCursor(connection)
+
     def create_server_side_cursor(self) -> Any:
-        return self._dbapi_connection.streaming_cursor()
+        connection: Any = self._dbapi_connection.dbapi_connection
+        numbers = self._dbapi_connection.info.setdefault("txndb_cursor_numbers", itertools.count(1))
+        return StreamingCursor(connection, f"txndb_cursor_{next(numbers)}")
 
 
 class TxndbDialect(PGDialect):
@@ -104,6 +119,17 @@ class TxndbDialect(PGDialect):
                 session.loaders.register(oid, bytes.decode)
         return session
 
+    def on_connect(self) -> Callable[[Any], None]:
+        return self._register_loaders
+
+    def _register_loaders(self, connection: txndb.Connection) -> None:
+        if (deserialize := self._json_deserializer) is not None:
+            for oid in _JSON_OIDS:
+                connection.loaders.register(oid, lambda raw: deserialize(raw.decode()))
+        if self._native_inet_types is False:
+            for oid in _NETWORK_OIDS:
+                connection.loaders.register(oid, bytes.decode)
+
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         return isinstance(e, txndb.Error) and connection is not None and bool(connection.broken)
 
@@ -123,29 +149,31 @@ class TxndbDialect(PGDialect):
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         idle = not dbapi_connection.in_transaction
-        (level,) = dbapi_connection.execute("SHOW transaction_isolation").fetchone()
+        (level,) = PooledCursor(dbapi_connection).execute("SHOW transaction_isolation").fetchall()[0]
         if idle:
             dbapi_connection.rollback()
         return level.upper()
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.autocommit = level == "AUTOCOMMIT"
-        dbapi_connection.set_mode("isolation", "" if level == "AUTOCOMMIT" else f"ISOLATION LEVEL {level}")
+        dbapi_connection.isolation_level = "" if level == "AUTOCOMMIT" else level
 
     def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
         return bool(dbapi_conn.autocommit)
 
     def set_readonly(self, connection: Any, value: bool) -> None:
-        connection.set_mode("access", "READ ONLY" if value else "")
+        connection.protocol_session.modes.set_read_only(value or None)
+        if value and connection.in_transaction:  # A handler of the pool's events has left a transaction open.
+            connection.execute("SET TRANSACTION READ ONLY")
 
     def get_readonly(self, connection: Any) -> bool:
-        return bool(connection.modes.get("access"))
+        return bool(connection.read_only)
 
     def set_deferrable(self, connection: Any, value: bool) -> None:
-        connection.set_mode("deferrable", "DEFERRABLE" if value else "")
+        connection.protocol_session.modes.set_deferrable(value or None)
 
     def get_deferrable(self, connection: Any) -> bool:
-        return bool(connection.modes.get("deferrable"))
+        return bool(connection.deferrable)
 
 
 class AsyncTxndbDialect(TxndbDialect):
