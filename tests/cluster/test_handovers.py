@@ -103,6 +103,7 @@ def test_L4_new_leader_uses_no_lock_of_a_table_that_it_cannot_fetch_completely(c
     else:
         world = _world(binary_version=Since.HANDOVER_IN_PIECES - 1)
     sessions = _open_transactions(world)
+    world.forbid_reclaim()
     world.run(_transfer(world))
     world.wait(1.0)
     for session in sessions:
