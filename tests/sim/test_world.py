@@ -103,7 +103,8 @@ def test_sim_command_prints_seed_and_options_first_and_exits_0() -> None:
     result = _command("--seed", "2", "--seconds", "1", "--workload", "cycle", "--nodes", "5")
     assert result.exit_code == 0, result.output
     lines = result.output.splitlines()
-    assert lines[0].startswith("seed 2 commit ")
+    assert lines[0].startswith("seed 2 commit ") and "unknown" not in lines[0]
+    assert "Passed: " in result.output and len(lines[1]) < 100
     options = json.loads(lines[1].removeprefix("options "))
     assert (options["workload"], options["nodes"], options["seconds"]) == ("cycle", 5, 1.0)
     assert "seed      2 ok" in lines[-1]

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from pathlib import Path
 from typing import Final
 
 import click
 import msgspec
 
+from txndb import __version__
 from txndb.console.timeline import timeline_page
 from txndb.errors import ProtocolError
 from txndb.sim import replay as replays
@@ -154,11 +156,11 @@ def command(
         failed = _replay(replay, page, show, debug)
     elif seeds is None:
         options = request.options(seed)
-        show.head(f"seed {seed} commit {commit()}", options)
+        show.head(f"seed {seed} {_build()}", options)
         report, story = _run_one(options, parts, page, show, debug)
         failed = show.result(options, parts, report, story, request.replay_line(seed))
     else:
-        show.head(f"seeds {seeds[0]}-{seeds[-1]} commit {commit()}", None)
+        show.head(f"seeds {seeds[0]}-{seeds[-1]} {_build()}", None)
         failed = 0
         totals = Totals()
         for report, story in run_seeds(request, seeds, jobs):
@@ -171,6 +173,11 @@ def command(
 
 
 sim = command
+
+
+def _build() -> str:
+    """Name the code that runs: a checkout by its commit, and an installed package by its version."""
+    return f"commit of release {__version__}" if commit() == "unknown" else f"commit {commit()}"
 
 
 def _run_one(
@@ -213,12 +220,12 @@ class ResultPrinter:
         self._is_single = False
 
     def head(self, title: str, options: WorldOptions | None) -> None:
-        """Print the title and options of a run before it starts, unless the output is JSON."""
+        """Print the title of a run before it starts, unless the output is JSON. A trace begins with all options."""
         self._is_single = options is not None
         if not self.as_json:
             click.echo(title)
             if options is not None:
-                click.echo(f"options {msgspec.json.encode(options).decode()}")
+                click.echo(_all_options(options) if self.trace else _main_options(options))
 
     def result(self, options: WorldOptions, parts: str, report: Report, story: list[str], again: str) -> int:
         """Print the result of a run, and return 1 if it failed a check, or else 0.
@@ -230,6 +237,7 @@ class ResultPrinter:
             if not self.as_json and self.trace:
                 click.echo("\n".join(story))
             if self._is_single and not self.as_json:
+                click.echo(summarize(options, report))
                 click.echo(f"situations: {by_name(report.situations) or 'none'}")
             click.echo(msgspec.json.encode(report) if self.as_json else describe(options, report))
             return 0
@@ -238,6 +246,8 @@ class ResultPrinter:
         if self.as_json:
             click.echo(msgspec.json.encode(report))
         else:
+            if self._is_single and not self.trace:
+                click.echo(_all_options(options))
             click.echo("\n".join(story if self.trace else story[-_STORY_LINES:]))
             click.echo(describe(options, report))
             click.echo(f"VIOLATION {report.violation}")
@@ -258,6 +268,30 @@ class ResultPrinter:
         if self._save is None:
             self._save = Path()
         return options, report, story, again
+
+
+def _all_options(options: WorldOptions) -> str:
+    return f"options {msgspec.json.encode(options).decode()}"
+
+
+def _main_options(options: WorldOptions) -> str:
+    main = {name: getattr(options, name) for name in ("seed", "workload", "nodes", "seconds", "clients")}
+    return f"options {msgspec.json.encode(main).decode()}"
+
+
+def summarize(options: WorldOptions, report: Report) -> str:
+    """Describe a run that has passed, for a reader who does not know the simulator."""
+    operations = report.operations
+    sentences = [
+        f"Passed: no check found a wrong result, lost data or a stuck node in the workload {options.workload}.",
+        f"{options.clients} clients used {options.nodes} nodes for {report.virtual_s:.1f} simulated seconds, "
+        f"which took {report.wall_s:.1f} real ones.",
+        f"{operations['ok']} operations succeeded, {operations['fail']} failed without any effect, and "
+        f"{operations['info']} had an outcome that their client never learned.",
+        f"These faults were injected: {by_name(report.faults) or 'none'}.",
+        "The same command repeats this run exactly. Add --trace to see all options and events.",
+    ]
+    return "\n".join(["", *(textwrap.fill(sentence, 110) for sentence in sentences), ""])
 
 
 def describe(options: WorldOptions, report: Report) -> str:
