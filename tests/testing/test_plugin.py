@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.support.client.pytest_run import run_pytest
 from txndb.testing.cluster import faketime_library
 from txndb.testing.plugin import pytest_report_header, seed_of
 
@@ -43,19 +43,7 @@ def test_clock(txndb_cluster):
 """
 
 
-def run(directory: Path, *options: str, tests: str = TESTS) -> str:
-    (directory / "test_it.py").write_text(tests)
-    command = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-s",
-        "-p",
-        "no:randomly",
-        *options,
-    ]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
-    return done.stdout + done.stderr
+run = partial(run_pytest, tests=TESTS)
 
 
 def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -> None:
@@ -81,3 +69,31 @@ def test_pytest_header_shows_the_random_seed(request: pytest.FixtureRequest) -> 
     """
     drawn = request.config.getoption("--txndb-seed")
     assert drawn is not None and pytest_report_header(request.config) == f"txndb: --txndb-seed={drawn}"
+
+
+TEST_OF_SETTINGS = """
+import pytest, txndb
+
+pytestmark = pytest.mark.txndb(compatibility="postgres18")
+
+@pytest.mark.txndb(nodes=1, settings={"statement_timeout": "9s"}, limits={"lock_wait": "1s"}, mode="fast")
+def test_settings(txndb_world):
+    first, second = txndb_world.connect(autocommit=True), txndb_world.connect()
+    assert first.execute("SHOW transaction_isolation").fetchone() == ("read committed",)
+    assert first.execute("SHOW statement_timeout").fetchone() == ("9s",)
+    first.execute("CREATE TABLE t AS SELECT 1 AS a")
+    second.execute("UPDATE t SET a = 2")
+    with pytest.raises(txndb.OperationalError, match="lock"):
+        first.execute("UPDATE t SET a = 3")
+
+@pytest.mark.txndb(compatibility="postgres81")
+def test_wrong_mode(txndb_world):
+    pass
+"""
+
+
+def test_marker_configures_the_nodes_and_warns_of_unknown_arguments(tmp_path: Path) -> None:
+    output = run(tmp_path, tests=TEST_OF_SETTINGS)
+    assert "1 passed, 1 warning, 1 error" in output, output
+    assert "the marker txndb ignores mode" in output
+    assert "the nodes cannot start with --set txndb.compatibility=postgres81" in output

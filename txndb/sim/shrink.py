@@ -1,8 +1,7 @@
 """Making a failing run smaller: fewer faults, a shorter time, fewer clients and nodes, more reliable networks and
 disks.
 
-The approach is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002)
-over the recorded schedule: leave out halves, quarters and so on down to single faults, and keep what still fails.
+The recorded schedule is reduced by `delta_debugging`.
 That works because each fault has a random stream of its own. Then every other option is replaced by its mildest
 value, one at a time. All of it is repeated until a whole round changes nothing, or the time is over.
 
@@ -19,9 +18,10 @@ from typing import Final
 import msgspec
 
 from txndb.sim.clients import ClientOptions
+from txndb.sim.delta_debugging import minimize
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
-from txndb.sim.options import NODES_MIN, WorldOptions
+from txndb.sim.options import NODES_MIN, Fault, WorldOptions
 from txndb.sim.world import Report
 
 _SIGNATURE_CHARS: Final = 24
@@ -88,21 +88,17 @@ class Shrinker:
         Return the reduced options and their report, or None if no fault could be removed.
         """
         best: tuple[WorldOptions, Report] | None = None
-        faults = list(options.schedule or ())
-        size = len(faults)
-        while size >= 1 and faults:
-            start = 0
-            while start < len(faults) and not self._over():
-                rest = faults[:start] + faults[start + size :]
-                candidate = msgspec.structs.replace(options, schedule=tuple(rest))
-                report = self._try(candidate)
-                if report is None:
-                    start += size
-                else:
-                    best = candidate, report
-                    faults = rest
-                    self._say(f"{len(rest)} faults left")
-            size //= 2
+
+        def still_fails(faults: list[Fault]) -> bool:
+            nonlocal best
+            candidate = msgspec.structs.replace(options, schedule=tuple(faults))
+            report = None if self._over() else self._try(candidate)
+            if report is not None:
+                best = candidate, report
+                self._say(f"{len(faults)} faults left")
+            return report is not None
+
+        minimize(options.schedule or (), still_fails)
         return best
 
     def _soften_options(self, options: WorldOptions) -> tuple[WorldOptions, Report] | None:

@@ -18,7 +18,7 @@ from sqlalchemy.engine import URL, Engine
 import txndb
 from txndb.aio.waiting import AsyncioWaiter
 from txndb.client.dial import Dialer
-from txndb.client.protocol_session import ProtocolSession, read_arguments
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.routing import dialer_for
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
@@ -107,10 +107,16 @@ class TxndbDialect(PGDialect):
     def connect(self, *_: Any, **arguments: Any) -> Any:
         return PooledConnection(finish(self._open(BLOCKING, arguments)))
 
-    async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
-        target, options = read_arguments(**arguments)
+    async def _open_session(self, target: Target, waiter: Waiter, options: ConnectOptions) -> ProtocolSession:
         dialer = await waiter.call(lambda: self._nodes.dialer_for(target), lambda unused: unused.close())
-        session = await ProtocolSession.open(dialer, waiter, options)
+        return await ProtocolSession.open(dialer, waiter, options)
+
+    async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
+        open_session = arguments.pop(
+            "open_session", self._open_session
+        )  # A test cluster opens its own sessions.
+        target, options = read_arguments(**arguments)
+        session: ProtocolSession = await open_session(target, waiter, options)
         if (deserialize := self._json_deserializer) is not None:
             for oid in _JSON_OIDS:
                 session.loaders.register(oid, lambda raw: deserialize(raw.decode()))

@@ -13,31 +13,50 @@ Invariant: `close` (or the end of the `with` block) stops everything that was st
 
 from __future__ import annotations
 
+import asyncio
 import signal
+import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self, TypeVar
+from urllib.parse import quote
 
-from txndb.client.connection import Connection, connect
+from txndb import aio
+from txndb.aio.waiting import AsyncioWaiter
+from txndb.client.connection import Connection
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
+from txndb.client.target import Target
+from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.host.wheels import require_rocksdict
 from txndb.testing import stallable
+from txndb.testing.base import Cluster
+from txndb.testing.clients import CURRENT_CLIENT
+from txndb.testing.contents import drop_all_objects
+from txndb.testing.node_faults import RealFaults
+from txndb.testing.settings import NodeSettings
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port, wait_replicated
 from txndb.tools.proxy import FaultProxy
-from txndb.tools.retryfilter import FailurePlan
 
+T = TypeVar("T")
+
+STOP_S: Final = 10.0
+"""How long the other clients get to end after one has failed, before and after their connections are reset."""
 ERROR_BOUND_US: Final = 100_000
 FAKETIME: Final = Path("faketime/libfaketimeMT.so.1")
 LIBRARIES: Final = ("/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/local/lib", "/usr/lib")
 
 
-class RealCluster:
+class RealCluster(Cluster):
     """A cluster of real node processes on this machine, with methods to inject faults.
 
-    `seed` is only stored for the caller's use, because runs on real processes are not reproducible.
+    `seed` decides the faults of an exploration, but runs on real processes are not reproducible. `options` are flags
+    of `txndb start`, and `compatibility`, `settings` and `limits` are the nodes' mode, session defaults and limits.
     """
+
+    is_repeatable = False
 
     def __init__(
         self,
@@ -47,18 +66,23 @@ class RealCluster:
         options: Sequence[str] = (),
         *,
         clocks: bool = False,
+        compatibility: str | None = None,
+        settings: Mapping[str, object] | None = None,
+        limits: Mapping[str, object] | None = None,
     ) -> None:
-        self.seed = seed
-        self.failures = FailurePlan()
+        super().__init__(seed)
         self.story: list[str] = []
         self._began = time.monotonic()
-        self._cluster = LocalCluster(directory, 0, options)
+        self._cluster = LocalCluster(
+            directory, 0, [*options, *NodeSettings(compatibility, settings, limits).flags]
+        )
         self._nodes = self._cluster.nodes
         self._proxy = FaultProxy(self._cluster.pids, self.failures)
         self._sql_ports: list[int] = []
         self._clock_files: list[Path] = []
         self._stall_markers = {number: directory / f"stall{number}" for number in range(1, nodes + 1)}
-        self._connections: list[Connection] = []
+        self._sessions: list[ProtocolSession] = []
+        self._threads: list[threading.Thread] = []
         for number in range(1, nodes + 1):
             port = free_port()
             proxy_port = self._proxy.listen_for_peers(number, (HOST, port))
@@ -75,7 +99,9 @@ class RealCluster:
                 environment=environment,
                 prefix=stallable.command_prefix(self._stall_markers[number]),
             )
-            self._sql_ports.append(self._proxy.listen_for_clients(number, partial(self._sql_address, number)))
+            self._sql_ports.append(
+                self._proxy.listen_for_clients(number, partial(self._sql_address, number), self._new_tap)
+            )
         try:
             # Nodes get their ids in the order in which they join, and each id must equal the node's number.
             for node in self._nodes:
@@ -97,22 +123,46 @@ class RealCluster:
     @property
     def url(self) -> str:
         """A URL for txndb's driver that names every node."""
-        hosts = ",".join(f"{HOST}:{port}" for port in self._sql_ports)
-        return f"txndb://root@{hosts}/defaultdb"
+        return self._url("txndb", self.nodes)
+
+    @property
+    def postgres_url(self) -> str:
+        """A URL that names every node, for libpq and other PostgreSQL drivers."""
+        return self._url("postgresql", self.nodes)
 
     def node_url(self, node: int) -> str:
         """One node's URL, for any PostgreSQL client."""
-        return f"postgresql://root@{HOST}:{self._sql_ports[self._node(node).number - 1]}/defaultdb"
+        return self._url("postgresql", [node])
 
-    def connect(self, node: int = 0, *, paramstyle: str = "pyformat", autocommit: bool = False) -> Connection:
+    @property
+    def django_database(self) -> dict[str, Any]:
+        """An entry for Django's setting `DATABASES` that names every node."""
+        return {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": "defaultdb",
+            "USER": "root",
+            "HOST": ",".join(HOST for _ in self._sql_ports),
+            "PORT": ",".join(map(str, self._sql_ports)),
+        }
+
+    @property
+    def now_s(self) -> float:
+        """The seconds since the cluster was created."""
+        return time.monotonic() - self._began
+
+    def connect(self, node: int = 0, **arguments: Any) -> Connection:
         """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
-        node if its own is lost. Closing the cluster closes it too.
+        node if its own is lost. Closing the cluster closes it too. The keywords are those of `txndb.connect`.
         """
-        order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
-        hosts = ",".join(f"{HOST}:{self._sql_ports[n - 1]}" for n in order)
-        url = f"txndb://root@{hosts}/defaultdb?libpq_env=0"
-        self._connections.append(connect(url, paramstyle=paramstyle, autocommit=autocommit))
-        return self._connections[-1]
+        return Connection(finish(self._open_at(node, BLOCKING, arguments)))
+
+    async def connect_async(self, node: int = 0, **arguments: Any) -> aio.Connection:
+        """Open a connection as `connect` does, for asyncio."""
+        return aio.Connection(await self._open_at(node, AsyncioWaiter(), arguments))
+
+    def wait(self, seconds: float) -> None:
+        """Let real time pass."""
+        time.sleep(seconds)
 
     # --- faults
 
@@ -181,12 +231,6 @@ class RealCluster:
         self._note(f"clock of node {node} off by {offset_us} us")
         write_offset(self._clock_files[self._node(node).number - 1], offset_us)
 
-    def force_retry_errors(self, count: int, at: int = 1) -> FailurePlan:
-        """Make the next `count` transaction blocks fail with 40001 at statement number `at`; see `retryfilter`."""
-        self.failures.fail(count, at)
-        self._note(self.failures.describe())
-        return self.failures
-
     def heal(self) -> None:
         """End every fault; returns when all nodes serve."""
         self._note("heal")
@@ -196,6 +240,7 @@ class RealCluster:
         for path in self._clock_files:
             write_offset(path, 0)
         self.failures.fail(0)
+        self.disconnects.cancel()
         for node in self._nodes:
             if node.is_running:
                 node.send_signal(signal.SIGCONT)
@@ -204,8 +249,7 @@ class RealCluster:
 
     def close(self) -> None:
         """Close every connection, stop every process and the proxy."""
-        for connection in self._connections:
-            connection.close()
+        self._close_sessions()
         self._cluster.kill()
         self._proxy.close()
 
@@ -219,6 +263,71 @@ class RealCluster:
 
     # --- internals
 
+    def run_event_loop(self, main: Callable[[], Coroutine[Any, Any, T]], timeout_s: float) -> T:
+        try:
+            with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+                return runner.run(main())
+        finally:
+            if not self._join_threads():
+                self._reset_client_connections()
+                self._join_threads()
+            self._threads.clear()
+
+    def start_thread(self, work: Callable[[], None]) -> None:
+        thread = threading.Thread(target=work, name="txndb-client", daemon=True)
+        thread.start()
+        self._threads.append(thread)
+
+    def _join_threads(self) -> bool:
+        """Return whether all threads have ended in time."""
+        end_s = self.now_s + STOP_S
+        for thread in self._threads:
+            thread.join(end_s - self.now_s)
+        return not any(thread.is_alive() for thread in self._threads)
+
+    def reset(self, seed: int) -> RealFaults:
+        self._close_sessions()
+        self._reset_client_connections()
+        self._empty_pools()
+        with self.connect(autocommit=True) as connection:
+            drop_all_objects(connection)
+        return RealFaults(self)
+
+    def _reset_client_connections(self) -> None:
+        self._proxy.reset((0, node) for node in self.nodes)
+
+    def _close_sessions(self) -> None:
+        while self._sessions:
+            finish(self._sessions.pop().close(BLOCKING))
+
+    def _connect_args(self) -> dict[str, Any]:
+        return {"target": self._driver_url(0), "open_session": self._open_session}
+
+    async def _open_session(self, target: Target, waiter: Waiter, options: ConnectOptions) -> ProtocolSession:
+        session = await ProtocolSession.connect(target, waiter, options)
+        self._sessions.append(session)
+        return session
+
+    async def _open_at(self, node: int, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
+        if client := CURRENT_CLIENT.get():
+            arguments.setdefault("application_name", client.name)
+        target, options = read_arguments(self._driver_url(node), **arguments)
+        return await self._open_session(target, waiter, options)
+
+    def _driver_url(self, first: int) -> str:
+        order = [first, *(n for n in self.nodes if n != first)] if first else self.nodes
+        return f"txndb://{self._address_of(order)}?libpq_env=0"
+
+    def _address_of(self, nodes: Sequence[int]) -> str:
+        hosts = ",".join(f"{HOST}:{self._sql_ports[self._node(node).number - 1]}" for node in nodes)
+        return f"root@{hosts}/defaultdb"
+
+    def _url(self, scheme: str, nodes: Sequence[int]) -> str:
+        """Return a URL. In a client it carries the client's name, so that a report can tell whose connection it is."""
+        client = CURRENT_CLIENT.get()
+        query = f"?application_name={quote(client.name)}" if client and self.history.is_recording else ""
+        return f"{scheme}://{self._address_of(nodes)}{query}"
+
     def _node(self, node: int) -> LocalNode:
         if not 1 <= node <= len(self._nodes):
             raise ValueError(f"there is no node {node}; the nodes are 1 to {len(self._nodes)}")
@@ -229,7 +338,8 @@ class RealCluster:
         return host, int(port)
 
     def _note(self, text: str) -> None:
-        self.story.append(f"{time.monotonic() - self._began:8.3f} {text}")
+        self.story.append(f"{self.now_s:8.3f} {text}")
+        self.history.add("", text)
 
 
 def faketime_library() -> Path | None:

@@ -16,14 +16,17 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Callable
+from contextlib import AbstractContextManager, closing, nullcontext
 from contextvars import Context
 from typing import Any, Final, cast
 
 from txndb.client.errors import lost
+from txndb.client.waiting import BlockingWaiter
 from txndb.client.watchdog import ANSWER_BYTES, PING_TIMEOUT_S, PingResult, read_answer
-from txndb.client.wire import ServerMessage, Wire
+from txndb.client.wire import CANCEL_TIMEOUT_S, RawResult, ServerMessage, Wire
 from txndb.errors.sqlstate import SqlState
 from txndb.host import silence
+from txndb.host.platform import READABLE
 from txndb.pgwire import frontend
 from txndb.pgwire.ping import ping_message
 from txndb.server.pg.connection import PgConnection
@@ -74,6 +77,10 @@ class Link:
     def now_s(self) -> float:
         return self._loop.now_us / 1e6
 
+    def settimeout(self, seconds: float | None) -> None:
+        """Change the time for which the link waits for an answer. None restores the default."""
+        self.timeout_us = ANSWER_TIMEOUT_US if seconds is None else round(seconds * 1e6)
+
     def ping(self, process_id: int) -> PingResult:
         """Use this new link for a ping, and close it."""
 
@@ -102,7 +109,11 @@ class Link:
         """Send bytes to the node."""
         if self._ended or self._closed:
             raise ConnectionResetError(errno.ECONNRESET, "the connection was reset by the node")
-        onward, back = self._filter.from_client(data)
+        try:
+            onward, back = self._filter.from_client(data)
+        except ConnectionResetError:
+            self.close()
+            raise
         self._received += back
         if onward:
             self._at_node(self._protocol.data_received, onward)
@@ -123,6 +134,7 @@ class Link:
         """Hang up; the node notices and rolls back."""
         if not self._closed:
             self._closed = True
+            self._take(b"")
             self._incarnation.unwatch_death(self._watch)
             self._at_node(self._protocol.connection_lost, None)
 
@@ -133,8 +145,12 @@ class Link:
     def _take(self, data: bytes) -> None:
         if not data:
             self._ended = True
+            self._filter.from_server(b"")
         elif not self._closed:
-            self._received += self._filter.from_server(data)
+            try:
+                self._received += self._filter.from_server(data)
+            except ConnectionResetError:
+                self.close()
 
     def _reset(self) -> None:
         self._loop.call_at_us(self._loop.now_us + WIRE_US, self._take, b"", context=_NOWHERE)
@@ -144,19 +160,42 @@ class Link:
         self._loop.call_at_us(when_us, callback, *args, context=self._incarnation.context)
 
 
+class LinkWaiter(BlockingWaiter):
+    """The `Waiter` of a `SimulatedWire` that is alone in its simulation. `virtual.waiters` extends it for several."""
+
+    blocks = True
+
+    async def ready(self, sock: Any, events: int, timeout_s: float | None) -> int:
+        assert timeout_s is not None
+        return events if sock.has_input(round(timeout_s * 1e6)) else 0
+
+    def exclusive(self) -> AbstractContextManager[object]:
+        """Return a context that keeps other threads out of the simulation."""
+        return nullcontext()
+
+    async def before_request(self) -> None:
+        """Let concurrent clients get ahead, if there are any."""
+
+
 class SimulatedWire(Wire):
     """The driver's protocol connection (`Wire`), running over a simulated `Link` instead of a socket."""
 
-    def __init__(self, link: Link, dial: Callable[[], Link]) -> None:
-        super().__init__(cast(Any, link), cast(Any, dial))
+    def __init__(self, link: Link, dial: Callable[[], Link], waiter: LinkWaiter | None = None) -> None:
+        self._link_waiter = waiter or LinkWaiter()
+        super().__init__(cast(Any, link), cast(Any, dial), self._link_waiter)
         self._link = link
         self._dial_link = dial
+
+    async def roundtrip(self, data: bytes, ready: int = 1) -> list[RawResult]:
+        with self._link_waiter.exclusive():
+            await self._link_waiter.before_request()
+            return await super().roundtrip(data, ready)
 
     def _has_input_now(self, sock: socket.socket) -> bool:
         return self._link.has_input(0)
 
     async def _has_input(self, timeout_s: float | None) -> bool:
-        return self.closed or timeout_s is None or self._link.has_input(round(timeout_s * 1_000_000))
+        return timeout_s is None or await super()._has_input(timeout_s)
 
     def _now_s(self) -> float:
         return self._link.now_s
@@ -168,7 +207,7 @@ class SimulatedWire(Wire):
 
     async def _receive(self) -> list[ServerMessage]:
         end_s = self._now_s() + self._link.timeout_us / 1e6
-        while self._watchdog is not None and not await self._has_input(silence.LOOK_S):
+        while not await self._has_input(silence.LOOK_S):
             if self._now_s() >= end_s:
                 self._drop()
                 raise lost(f"the connection was lost: {_TIMED_OUT}")
@@ -177,10 +216,9 @@ class SimulatedWire(Wire):
 
     async def _send_cancel(self) -> bool:
         link = self._dial_link()
-        link.sendall(frontend.cancel_request(*self._key))
-        link.recv(1)
-        link.close()
-        return True
+        with closing(link):
+            link.sendall(frontend.cancel_request(*self._key))
+            return bool(await self._link_waiter.ready(link, READABLE, CANCEL_TIMEOUT_S))
 
     def close(self) -> None:
         """Close the connection. The server rolls back an open transaction."""

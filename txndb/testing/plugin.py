@@ -7,7 +7,8 @@
 
 `txndb_world` is a simulated cluster (`txndb.testing.world`), and `txndb_cluster` a cluster of real processes
 (`txndb.testing.cluster`). Both have three nodes, unless a marker such as `@pytest.mark.txndb(nodes=5)` says otherwise.
-With `clocks=True` in the marker, `skew` can offset the clocks of a real cluster.
+With `clocks=True` in the marker, `skew` can offset the clocks of a real cluster. `compatibility`, `settings` and
+`limits` configure the nodes.
 
 Each pytest run has a base seed, which is printed in its header, and is random unless `--txndb-seed` sets it. A test's
 seed is derived from the base seed and the test's name, so a test that failed in a suite also fails alone. The report of
@@ -25,12 +26,21 @@ from zlib import crc32
 
 import pytest
 
+from txndb.testing.errors import ExplorationError
+
 if TYPE_CHECKING:
     from txndb.testing.cluster import RealCluster
     from txndb.testing.world import SimulatedCluster
 
 NODES: Final = 3
 STORY_LINES: Final = 30
+_DEFAULTS: Final[dict[str, Any]] = {
+    "nodes": NODES,
+    "clocks": False,
+    "compatibility": None,
+    "settings": None,
+    "limits": None,
+}
 _SEED = pytest.StashKey[int]()
 _STORY = pytest.StashKey[Sequence[str]]()
 """The stash key for a cluster's last events, saved in case its fixture closes before the report is made."""
@@ -52,7 +62,10 @@ def pytest_configure(config: pytest.Config) -> None:
     """Draw the seed (once for all processes of a parallel run) and declare the marker."""
     if config.option.txndb_seed is None:
         config.option.txndb_seed = random.SystemRandom().randrange(1 << 31)
-    config.addinivalue_line("markers", "txndb(nodes=3, clocks=False): the test's cluster")
+    config.addinivalue_line(
+        "markers",
+        "txndb(nodes=3, clocks=False, compatibility=None, settings=None, limits=None): the test's cluster",
+    )
 
 
 def pytest_report_header(config: pytest.Config) -> str:
@@ -65,11 +78,22 @@ def seed_of(base: int, nodeid: str) -> int:
     return (base * 0x9E3779B1 + crc32(nodeid.encode())) % (1 << 31)
 
 
-def _asked(request: pytest.FixtureRequest) -> tuple[int, bool]:
-    """Return the `nodes` and `clocks` arguments of the test's `txndb` marker."""
+def _asked(request: pytest.FixtureRequest) -> dict[str, Any]:
+    """Return the cluster's arguments from the test's closest `txndb` marker, and warn of any others."""
     marker = request.node.get_closest_marker("txndb")
     asked = marker.kwargs if marker is not None else {}
-    return int(asked.get("nodes", NODES)), bool(asked.get("clocks", False))
+    ignored = [*map(repr, marker.args if marker else ()), *(name for name in asked if name not in _DEFAULTS)]
+    if ignored:
+        message = (
+            f"the marker txndb ignores {', '.join(ignored)}: it takes the keywords {', '.join(_DEFAULTS)}"
+        )
+        request.node.warn(pytest.PytestWarning(message))
+    arguments = {name: asked.get(name, default) for name, default in _DEFAULTS.items()}
+    # A test that only changes the number of nodes must keep the mode of its module.
+    for outer in request.node.iter_markers("txndb"):
+        arguments |= {name: outer.kwargs.get(name) for name, value in arguments.items() if value is None}
+    seed = seed_of(request.config.option.txndb_seed, request.node.nodeid)
+    return {**arguments, "nodes": int(arguments["nodes"]), "seed": seed}
 
 
 @pytest.fixture
@@ -78,7 +102,9 @@ def txndb_world(request: pytest.FixtureRequest) -> Iterator[SimulatedCluster]:
     from txndb.testing.world import SimulatedCluster
 
     base: int = request.config.option.txndb_seed
-    with SimulatedCluster(_asked(request)[0], seed_of(base, request.node.nodeid)) as world:
+    arguments = _asked(request)
+    del arguments["clocks"]  # Simulated clocks can always be skewed.
+    with SimulatedCluster(**arguments) as world:
         request.node.stash[_SEED] = base
         try:
             yield world
@@ -95,8 +121,7 @@ def txndb_cluster(
 
     base: int = request.config.option.txndb_seed
     directory = tmp_path_factory.mktemp("txndb")
-    nodes, clocks = _asked(request)
-    with RealCluster(directory, nodes, seed_of(base, request.node.nodeid), clocks=clocks) as cluster:
+    with RealCluster(directory, **_asked(request)) as cluster:
         request.node.stash[_SEED] = base
         try:
             yield cluster
@@ -112,8 +137,9 @@ def pytest_runtest_makereport(
     report = yield
     if report.failed and _SEED in item.stash:
         lines = [f'repeat with: pytest "{item.nodeid}" --txndb-seed={item.stash[_SEED]}']
-        story = item.stash[_STORY] if _STORY in item.stash else _story_so_far(item)
-        lines += story
+        if not (call.excinfo and call.excinfo.errisinstance(ExplorationError)):  # That has its own history.
+            story = item.stash[_STORY] if _STORY in item.stash else _story_so_far(item)
+            lines += story
         report.sections.append(("txndb", "\n".join(lines)))
     return report
 

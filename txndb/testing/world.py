@@ -13,29 +13,29 @@ and the same program with the same seed sees the same course of events.
 Invariants:
 1. Nodes are numbered from 1. A node that was crashed stays down until `restart` or `heal`.
 2. `heal` ends every fault and returns when all nodes serve again.
-3. Only one thread may use a cluster.
+3. Only one thread at a time may use a cluster. `run` and `explore` start concurrent clients.
 4. Every injected fault adds a line to the event log, `story`.
 
-Only the database's environment is simulated. An application's own clock, threads and sleeps are real, and the
-simulation does not see them. The pytest plugin offers this class as the fixture `txndb_world`.
+The clocks and sleeps of those clients are virtual too (`txndb.testing.virtual`), and those of other code are real.
+The pytest plugin offers this class as the fixture `txndb_world`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import asyncio
+import re
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from concurrent.futures import Future
+from contextvars import copy_context
 from functools import partial
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self, TypeVar
 
+from txndb import aio
 from txndb.client.connection import Connection
-from txndb.client.dial import APPLICATION_NAME, more_telling
-from txndb.client.errors import Error, OperationalError, lost
-from txndb.client.protocol_session import ConnectOptions, ProtocolSession
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
+from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
-from txndb.client.watchdog import PingResult, Watchdog
-from txndb.client.wire import Wire
-from txndb.errors import TxndbError
-from txndb.errors.sqlstate import SqlState
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.host import Machinery, SimHost
@@ -45,32 +45,77 @@ from txndb.sim.machine.network import Network, NetworkOptions
 from txndb.sim.machine.process import NodeCore, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
-from txndb.testing.link import Link, SimulatedWire
-from txndb.tools.retryfilter import FailurePlan, RetryFilter
+from txndb.testing.base import Cluster
+from txndb.testing.clients import fulfill
+from txndb.testing.dialer import SimulatedDialer
+from txndb.testing.errors import WorldError
+from txndb.testing.history import History
+from txndb.testing.link import Link
+from txndb.testing.node_faults import SimulatedFaults
+from txndb.testing.settings import NodeSettings
+from txndb.testing.virtual.event_loop import ClientLoop
+from txndb.testing.virtual.scheduler import STEP_US, Scheduler
+from txndb.testing.virtual.stdlib import virtual_stdlib
+from txndb.testing.virtual.waiters import TaskWaiter, ThreadWaiter
 
-STEP_US: Final = 1_000
+T = TypeVar("T")
+
 READY_BOUND_US: Final = 60_000_000
 ERROR_BOUND_US: Final = 5_000
 """The default clock error bound, which a `skew` should stay within."""
+_EARLIER_CLUSTER: Final = (
+    "this connection was opened before the current seed, which has a new cluster: open connections and pools in the "
+    "setup or in a client, or get an engine from the cluster's create_engine()"
+)
+_FAULT_NOTE: Final = re.compile(
+    r"fault: .*|partition .*|heal|n\d+ (killed|lost power|is (ready|paused|resumed))"
+)
 
 
-class WorldError(AssertionError):
-    """The simulated cluster itself failed: an unhandled exception in a node, or one that did not come up in time."""
+class _FaultTrace(Trace):
+    """A trace that also shows faults and their repairs in the clients' history."""
+
+    def __init__(self, history: History) -> None:
+        super().__init__()
+        self._history = history
+
+    def note(self, now_us: int, text: str) -> None:
+        super().note(now_us, text)
+        if _FAULT_NOTE.fullmatch(text):
+            self._history.add("", re.sub(r"\bn(?=\d)", "node ", text.removeprefix("fault: ")))
 
 
-class SimulatedCluster:
+class SimulatedCluster(Cluster):
     """An in-process cluster for tests, which runs in virtual time and has methods to inject faults.
 
     `connect` returns an ordinary driver connection. `error_bound_us` is the cluster's clock error bound.
+    `compatibility`, `settings` and `limits` are the nodes' mode, session defaults and limits.
     """
 
-    def __init__(self, nodes: int = 3, seed: int = 1, *, error_bound_us: int = ERROR_BOUND_US) -> None:
+    is_repeatable = True
+
+    def __init__(
+        self,
+        nodes: int = 3,
+        seed: int = 1,
+        *,
+        error_bound_us: int = ERROR_BOUND_US,
+        compatibility: str | None = None,
+        settings: Mapping[str, object] | None = None,
+        limits: Mapping[str, object] | None = None,
+    ) -> None:
         if nodes < 1:
             raise ValueError("a cluster needs at least one node")
-        self.seed = seed
-        self.failures = FailurePlan()
+        super().__init__(seed)
+        self._node_count = nodes
+        self._error_bound_us = error_bound_us
+        self._settings = NodeSettings(compatibility, settings, limits)
+        self._boot(seed, real_periods=False)
+
+    def _boot(self, seed: int, *, real_periods: bool) -> None:
         self._loop = VirtualLoop()
-        self._trace = Trace()
+        self._scheduler = Scheduler(self._loop, seed)
+        self._trace = _FaultTrace(self.history)
         calm = NetworkOptions()
         self._network = Network(self._loop, derive(seed, "network"), calm, self._trace)
         self._calm = calm
@@ -78,8 +123,11 @@ class SimulatedCluster:
             network=self._network,
             parts=node_parts(),
             seed=seed,
-            machines=nodes,
-            clock=ClockOptions(error_bound_us=error_bound_us),
+            machines=self._node_count,
+            clock=ClockOptions(error_bound_us=self._error_bound_us),
+            real_periods=real_periods,
+            settings=self._settings.defaults,
+            limits=self._settings.limits,
         ).hosts()
         self._servers: dict[int, tuple[int, PgServer]] = {}
         """By node number, the node's boot count and the pgwire server created for that boot. A restart needs a new
@@ -121,20 +169,39 @@ class SimulatedCluster:
         user: str = "root",
         paramstyle: str = "pyformat",
         autocommit: bool = False,
+        compatibility: str | None = None,
+        options: Mapping[str, str] | None = None,
     ) -> Connection:
         """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
         node if its own is lost, paused or cut off. Raises `OperationalError` if no node answers.
         """
-        order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
-        dialer = _Dialer(self, order, user, database)
-        settings = {"application_name": APPLICATION_NAME}
+        dialer = self._dialer(node, user, database)
+        connect_options = _connect_options(paramstyle, autocommit, compatibility, options)
         return Connection(
-            finish(ProtocolSession.open(dialer, BLOCKING, ConnectOptions(paramstyle, autocommit, settings)))
+            finish(ProtocolSession.open(dialer, ThreadWaiter(self._scheduler), connect_options))
+        )
+
+    async def connect_async(
+        self,
+        node: int = 0,
+        *,
+        database: str = "defaultdb",
+        user: str = "root",
+        paramstyle: str = "pyformat",
+        autocommit: bool = False,
+        compatibility: str | None = None,
+        options: Mapping[str, str] | None = None,
+    ) -> aio.Connection:
+        """Open a connection as `connect` does, for an async client of `run` or `explore`."""
+        dialer = self._dialer(node, user, database)
+        connect_options = _connect_options(paramstyle, autocommit, compatibility, options)
+        return aio.Connection(
+            await ProtocolSession.open(dialer, TaskWaiter(self._scheduler), connect_options)
         )
 
     def wait(self, seconds: float) -> None:
         """Let virtual time pass."""
-        self._advance(int(seconds * 1e6))
+        self._scheduler.sleep_us(int(seconds * 1e6))
 
     # --- faults
 
@@ -211,17 +278,12 @@ class SimulatedCluster:
         host.note(f"has its clock off by {offset_us} us")
         host.clock.jump(offset_us)
 
-    def force_retry_errors(self, count: int, at: int = 1) -> FailurePlan:
-        """Make the next `count` transaction blocks fail with 40001 at statement number `at`; see `retryfilter`."""
-        self.failures.fail(count, at)
-        self._note(self.failures.describe())
-        return self.failures
-
     def heal(self) -> None:
         """End every fault; returns when all nodes serve."""
         self._note("heal")
         self._network.heal(self._calm)
         self.failures.fail(0)
+        self.disconnects.cancel()
         for host in self._hosts:
             host.clock.jump(0)
             self.resume_disk(host.machine)
@@ -253,6 +315,39 @@ class SimulatedCluster:
 
     # --- internals
 
+    def run_event_loop(self, main: Callable[[], Coroutine[Any, Any, T]], timeout_s: float) -> T:
+        def run_loop() -> T:
+            with asyncio.Runner(loop_factory=partial(ClientLoop, self._scheduler)) as runner:
+                return runner.run(main())
+
+        result: Future[T] = Future()
+        with virtual_stdlib(self._scheduler):
+            limit_s = timeout_s + READY_BOUND_US / 1e6
+            self._scheduler.run(partial(copy_context().run, fulfill, result, run_loop), limit_s)
+        return result.result()
+
+    def start_thread(self, work: Callable[[], None]) -> None:
+        self._scheduler.start_thread(work)
+
+    def reset(self, seed: int) -> SimulatedFaults:
+        self._scheduler.refusal = _EARLIER_CLUSTER
+        self.close()
+        self._empty_pools()
+        self._boot(seed, real_periods=True)
+        return SimulatedFaults(self._hosts, self._scheduler)
+
+    def _connect_args(self) -> dict[str, Any]:
+        return {"open_session": self._open_pooled}
+
+    async def _open_pooled(self, target: Target, waiter: Waiter, options: ConnectOptions) -> ProtocolSession:
+        dialer = self._dialer(0, target.user, target.database)
+        waiter_class = ThreadWaiter if waiter is BLOCKING else TaskWaiter
+        return await ProtocolSession.open(dialer, waiter_class(self._scheduler), options)
+
+    def _dialer(self, node: int, user: str, database: str) -> SimulatedDialer:
+        order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
+        return SimulatedDialer(self.dial, order, user, database)
+
     def dial(self, node: int) -> Link:
         """Open a link to a node's pgwire server, or raise `OSError` if the node does not serve."""
         host = self._host(node)
@@ -264,7 +359,7 @@ class SimulatedCluster:
             server = PgServer(core.node.new_session, process_ids=core.node.sql.services.new_process_id)
             server.quorum_error = core.node.health.quorum_error
             self._servers[node] = (host.boots, server)
-        return Link(host, server, lambda: self._advance(STEP_US), RetryFilter(self.failures))
+        return Link(host, server, partial(self._scheduler.sleep_us, STEP_US), self._new_tap())
 
     def _host(self, node: int) -> SimHost:
         if not 1 <= node <= len(self._hosts):
@@ -274,11 +369,6 @@ class SimulatedCluster:
     def _note(self, text: str) -> None:
         self._trace.note(self._loop.now_us, text)
 
-    def _advance(self, duration_us: int) -> None:
-        self._loop.run_until_us(self._loop.now_us + duration_us)
-        if self._loop.problems:
-            raise WorldError(f"seed {self.seed}: {self._loop.problems[0]}")
-
     def _until_ready(self, host: SimHost) -> None:
         self._until(lambda: host.ready, f"node {host.machine} is not ready")
 
@@ -287,65 +377,13 @@ class SimulatedCluster:
         while not done():
             if self._loop.now_us >= limit_us:
                 raise WorldError(f"seed {self.seed}: {otherwise} after {READY_BOUND_US // 1_000_000} s")
-            self._advance(10 * STEP_US)
+            self._scheduler.sleep_us(10 * STEP_US)
 
 
-class _Dialer:
-    """The driver's dialer for simulated nodes. It tries them in order, starting with the one that answered last."""
-
-    def __init__(self, world: SimulatedCluster, order: list[int], user: str, database: str) -> None:
-        self._world = world
-        self._order = order
-        self._user = user
-        self._database = database
-
-    @property
-    def where(self) -> str:
-        return f"{self._user}@node{self._order[0]}/{self._database}"
-
-    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        failure: Error | None = None
-        for node in list(self._order):
-            try:
-                wire = SimulatedWire(self._world.dial(node), partial(self._world.dial, node))
-                await wire.start(self._user, "", {"database": self._database, **settings})
-            except (OSError, TxndbError) as error:
-                failure = more_telling(
-                    failure,
-                    lost(
-                        f"cannot connect to node {node}: {error}",
-                        SqlState.SQLCLIENT_UNABLE_TO_ESTABLISH_SQLCONNECTION,
-                    ),
-                )
-            except OperationalError as error:
-                if error.sqlstate not in (
-                    SqlState.CANNOT_CONNECT_NOW,
-                    SqlState.ADMIN_SHUTDOWN,
-                    SqlState.TOO_MANY_CONNECTIONS,
-                ) and not error.sqlstate.startswith("08"):
-                    raise
-                failure = more_telling(failure, error)
-            else:
-                self._order.remove(node)
-                self._order.insert(0, node)
-                if others := self._order[1:]:
-                    wire.watch(Watchdog(node, others, self._ping, self._try_last))
-                return wire
-        assert failure is not None
-        raise failure
-
-    def _ping(self, node: int, process_id: int) -> PingResult:
-        return self._world.dial(node).ping(process_id)
-
-    def _try_last(self, node: int) -> None:
-        self._order.remove(node)
-        self._order.append(node)
-
-    def share(self, database: str = "", user: str = "") -> _Dialer:
-        return _Dialer(self._world, list(self._order), user or self._user, database or self._database)
-
-    def close(self) -> None:
-        """Do nothing, because this dialer holds no resources."""
+def _connect_options(
+    paramstyle: str, autocommit: bool, compatibility: str | None, options: Mapping[str, str] | None
+) -> ConnectOptions:
+    return read_arguments(None, paramstyle, autocommit, options=options, compatibility=compatibility)[1]
 
 
 __all__ = ["SimulatedCluster", "WorldError"]

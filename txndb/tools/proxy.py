@@ -65,12 +65,19 @@ class FaultProxy:
         """
         return self._call(self._listen(lambda: _Front(self, node, address, None)))
 
-    def listen_for_clients(self, node: int, address: Callable[[], tuple[str, int]]) -> int:
+    def listen_for_clients(
+        self,
+        node: int,
+        address: Callable[[], tuple[str, int]],
+        new_filter: Callable[[], RetryFilter] | None = None,
+    ) -> int:
         """Open a port that forwards SQL clients to a node, and return its number.
 
-        Transactions on these connections get the serialization failures that `self.failures` schedules.
+        Transactions on these connections get the serialization failures that `self.failures` schedules, unless
+        `new_filter` makes their filters. A filter may break its connection by raising `ConnectionResetError`.
         """
-        return self._call(self._listen(lambda: _Front(self, node, address(), RetryFilter(self.failures))))
+        new_filter = new_filter or (lambda: RetryFilter(self.failures))
+        return self._call(self._listen(lambda: _Front(self, node, address(), new_filter())))
 
     async def _listen(self, front: Callable[[], asyncio.Protocol]) -> int:
         server = await self._loop.create_server(front, "127.0.0.1", 0)
@@ -293,16 +300,24 @@ class _Front(asyncio.Protocol):
             self._early.append(data)
             return
         if self._filter is not None:
-            data, answer = self._filter.from_client(data)
+            try:
+                data, answer = self._filter.from_client(data)
+            except ConnectionResetError:
+                self.end()
+                return
             if answer and self._transport is not None:
                 self._transport.write(answer)
         if data:
             self._onward.feed(data)
 
     def from_upstream(self, data: bytes) -> None:
-        """Forward the node's response."""
+        """Forward the node's response. Empty `data` tells the filter that the connection has ended."""
         if self._filter is not None:
-            data = self._filter.from_server(data)
+            try:
+                data = self._filter.from_server(data)
+            except ConnectionResetError:
+                self.end()
+                return
         if data and self._back is not None:
             self._back.feed(data)
 
@@ -340,4 +355,5 @@ class _Back(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._proxy.transports.discard(self._transport)
+        self._front.from_upstream(b"")
         self._front.end()

@@ -16,7 +16,8 @@ Invariants:
 3. Before the first ReadyForQuery, and while no failure is planned, everything passes unchanged.
 
 Limits: the filter never fails a single autocommit statement, because the server retries those itself, up to fifty times
-(rule K6). It also never fails COPY, or an implicit transaction of several statements in one simple query or before one
+(rule K6). It never fails ROLLBACK.
+It also never fails COPY, or an implicit transaction of several statements in one simple query or before one
 Sync, although the server may fail these with 40001. Within a block, several statements in one simple query count as
 one.
 
@@ -36,13 +37,14 @@ from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
 
+INJECTED_MESSAGE: Final = "could not serialize access: failure injected by the test"
 _LENGTH: Final = struct.Struct("!I")
 _READY: Final = ord("Z")
 _RETRY_FIELDS: Final = (
     ("S", "ERROR"),
     ("V", "ERROR"),
     ("C", SqlState.SERIALIZATION_FAILURE),
-    ("M", "could not serialize access: failure injected by the test"),
+    ("M", INJECTED_MESSAGE),
     ("D", "Reason: the test asked for it."),
     ("H", "Retry the transaction."),
 )
@@ -53,7 +55,9 @@ _FAILED_FIELDS: Final = (
     ("M", "current transaction is aborted, commands ignored until end of transaction block"),
 )
 _REFUSED_TLS: Final = (b"N", b"NN")
-_ENDS: Final = ("COMMIT", "END", "ROLLBACK", "ABORT")
+_COMMITS: Final = ("COMMIT", "END")
+_ROLLBACKS: Final = ("ROLLBACK", "ABORT")
+_ENDS: Final = _COMMITS + _ROLLBACKS
 
 
 class FailurePlan(msgspec.Struct):
@@ -65,26 +69,29 @@ class FailurePlan(msgspec.Struct):
     at: int = 1
     fired: int = 0
     """The number of blocks that have failed since the last call of `fail`."""
+    or_at_commit: bool = False
 
-    def fail(self, count: int, at: int = 1) -> None:
+    def fail(self, count: int, at: int = 1, *, or_at_commit: bool = False) -> None:
         """Make the next `count` blocks fail at their statement number `at` (1 is the first after BEGIN; COMMIT
-        counts).
+        counts). With `or_at_commit`, a block that has fewer statements fails at its COMMIT.
         """
         if count < 0 or at < 1:
             raise ValueError("`count` must be at least 0, and `at` must be at least 1")
         self.count = count
         self.at = at
+        self.or_at_commit = or_at_commit
         self.fired = 0
 
     def describe(self) -> str:
         """Describe the planned failures in one line, for a test cluster's log of injected faults."""
         return f"40001 for the next {self.count} transaction blocks, at statement {self.at}"
 
-    def take(self, statement: int) -> bool:
+    def take(self, statement: int, *, is_commit: bool = False) -> bool:
         """Return whether to inject a failure at this statement number of a transaction, and if so count the failure
         as used.
         """
-        if not self.count or statement != self.at:
+        is_due = statement == self.at or (self.or_at_commit and is_commit and statement < self.at)
+        if not self.count or not is_due:
             return False
         self.count -= 1
         self.fired += 1
@@ -105,7 +112,7 @@ class _PendingReady(msgspec.Struct):
     silent: bool = False
 
 
-class _Messages:
+class MessageSplitter:
     """Splits a stream of PostgreSQL protocol bytes into (type byte, whole message) pairs, buffering an
     incomplete one.
     """
@@ -134,8 +141,8 @@ class RetryFilter:
     def __init__(self, plan: FailurePlan) -> None:
         self._plan = plan
         self._started = False
-        self._client = _Messages()
-        self._server = _Messages()
+        self._client = MessageSplitter()
+        self._server = MessageSplitter()
         self._statements: dict[bytes, str] = {}
         self._portals: dict[bytes, str] = {}
         self._in_block = False
@@ -189,7 +196,7 @@ class RetryFilter:
         if not self._in_block:
             return False
         self._count += 1
-        if self._plan.take(self._count):
+        if verb not in _ROLLBACKS and self._plan.take(self._count, is_commit=verb in _COMMITS):
             return True
         if verb in _ENDS:
             self._in_block = False
@@ -294,6 +301,8 @@ class RetryFilter:
                 continue
             if self._answers:
                 self._answers.popleft()
+            if not self._answers and not answer.status and whole.endswith(b"I"):
+                self._in_block = False  # A query of several statements can end the block that it has begun.
             out.append(answer.before)
             if answer.status != b"-":
                 out.append(ready_bytes(answer.status) if answer.status else whole)

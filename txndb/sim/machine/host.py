@@ -174,6 +174,10 @@ class Machinery(msgspec.Struct, frozen=True):
     """Machines that were added during the run."""
     real_periods: bool = False
     """Whether the nodes keep old versions and collect garbage as in production."""
+    settings: dict[str, str] = {}
+    """The nodes' defaults for session parameters."""
+    limits: dict[str, int] = {}
+    """The fields of `NodeLimits` that a test has chosen."""
 
     @property
     def loop(self) -> VirtualLoop:

@@ -1,0 +1,20 @@
+"""Runs a file of a user's tests in a pytest process of its own."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+
+def run_pytest(directory: Path, *options: str, tests: str) -> str:
+    (directory / "test_it.py").write_text(tests)
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-s",
+        "-p",
+        "no:randomly",
+        *options,
+    ]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
+    return done.stdout + done.stderr

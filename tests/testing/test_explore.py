@@ -1,0 +1,111 @@
+"""`explore` finds planted bugs, shrinks and explains them, and passes correct programs."""
+
+import itertools
+import re
+
+import pytest
+from sqlalchemy import text
+
+from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
+from tests.support.client.planted_bugs import BUGS, explore
+from txndb.testing.errors import UsageError
+from txndb.testing.explore.plans import NODE_FAULTS
+from txndb.testing.world import SimulatedCluster
+
+
+@pytest.fixture
+def world():
+    with SimulatedCluster(compatibility="postgres18") as made:
+        yield made
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_found_and_shrunk(world, name):
+    report = str(failure_of(explore, world, name, fixed=False, shrink_seconds=600))
+    assert BUGS[name].evidence in report
+    assert int(re.search(r"shrunk to \d clients?, (\d+) operation", report)[1]) <= BUGS[name].operations_max
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_corrected_program_passes(world, name):
+    assert explore(world, name, fixed=True, seeds=8).ok > 30
+
+
+@pytest.mark.parametrize("fault", NODE_FAULTS)
+def test_node_faults_are_injected_and_shown(world, fault):
+    def slow(conn):
+        increment(conn)
+        world.wait(0.1)
+
+    options = {"faults": [fault], "seeds": [1, 2]}
+    assert world.explore(COUNTER, [slow] * 3, every_increment_counts, **options).faults[fault]
+    report = str(failure_of(world.explore, COUNTER, [slow], lambda: False, shrink_seconds=0, **options))
+    assert re.search(r"\*\*\* node \d.* (killed|lost power|paused|isolated)", report)
+
+
+def test_report_of_an_async_engine_has_source_lines_and_repeats_from_its_seed(world):
+    engine = world.create_async_engine()
+
+    async def racy():
+        async with engine.begin() as conn:
+            n = await conn.scalar(text("SELECT n FROM counter"))
+            await conn.execute(text("UPDATE counter SET n = :n"), {"n": n + 1})
+
+    program = COUNTER, [racy] * 2, every_increment_counts
+    first = failure_of(world.explore, *program, faults=[], shrink_seconds=600)
+    again = failure_of(world.explore, *program, faults=[], shrink_seconds=600, seeds=[first.seed])
+    report = str(first)
+    assert report.splitlines()[1:] == str(again).splitlines()[1:]
+    assert re.search(r"ms \| client 1 +\| client 2\n", report)
+    assert report.count("UPDATE counter SET n = 1") == report.count("→ (0)") == 2
+    assert re.search(r"test_explore.py:\d+: n = await conn.scalar", report)
+
+
+def test_invariant_that_counts_on_all_operations_keeps_them(world):
+    def is_complete(conn):
+        return conn.execute("SELECT n FROM counter").fetchone() == (3,)
+
+    report = str(failure_of(world.explore, COUNTER, [increment], is_complete, faults=["retry_error"]))
+    assert "all operations were kept" in report and "ERROR 40001" in report
+
+
+def test_failure_that_does_not_repeat_says_so(world):
+    calls = itertools.count()
+    report = str(failure_of(world.explore, COUNTER, [lambda: 1 / next(calls)], faults=[]))
+    assert "did not fail in this way again" in report and "ZeroDivisionError" in report
+
+
+def test_errors_fail_the_test_unless_they_are_allowed(world):
+    program = "CREATE TABLE t (a int UNIQUE)", [lambda conn: conn.execute("INSERT INTO t VALUES (1)")]
+    assert failure_of(world.explore, *program, shrink_seconds=0).error.sqlstate == "23505"
+    passed = world.explore(*program, allow=["23505"], faults=[], seeds=1)
+    assert (passed.ok, passed.failed) == (1, 2)
+
+
+def test_client_that_never_ends_is_a_failure(world):
+    clients = [lambda conn: conn.execute("SELECT pg_sleep(9)")]
+    failure = failure_of(world.explore, COUNTER, clients, faults=[], timeout=1, shrink_seconds=0)
+    assert "client 1 is still at" in str(failure)
+
+
+def test_wrong_arguments_are_explained(world):
+    with pytest.raises(ValueError, match="no fault 'kil'; the faults are"):
+        world.explore(COUNTER, [increment], faults=["kil"])
+    with pytest.raises(ValueError, match="SQLSTATEs"):
+        world.explore(COUNTER, [increment], allow=[40001])
+    with pytest.raises(TypeError, match="needs conn, amount"):
+        world.explore(COUNTER, [lambda conn, amount: None])
+    with pytest.raises(UsageError, match="returned a coroutine"):
+        world.explore(COUNTER, [lambda: world.connect_async(1)])
+    with pytest.raises(UsageError, match="nothing was tested"):
+        world.explore(COUNTER, [lambda: 1 / 0], allow=[ZeroDivisionError], seeds=1)
+
+
+def test_objects_and_connections_from_before_the_exploration_are_refused(world):
+    conn = world.connect(autocommit=True)
+    conn.execute(COUNTER)
+    with pytest.raises(UsageError, match='relation "counter" would be lost'):
+        world.explore(COUNTER, [increment])
+    conn.execute("DROP TABLE counter")
+    with pytest.raises(UsageError, match="opened before the current seed"):
+        world.explore(COUNTER, [lambda: increment(conn)])

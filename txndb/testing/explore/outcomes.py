@@ -1,0 +1,55 @@
+"""How operations have ended, and what the exception of any driver says about that."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors.sqlstate import SqlState
+from txndb.tools.retryfilter import INJECTED_MESSAGE
+
+_LOST_CONNECTION: Final = ("08", SqlState.ADMIN_SHUTDOWN, SqlState.CANNOT_CONNECT_NOW)
+_CONNECTION_ERRORS: Final = frozenset(("OperationalError", "InterfaceError", "ConnectionError"))
+"""The classes with which drivers report a lost connection if they have no SQLSTATE for it."""
+
+
+class Outcomes(msgspec.Struct):
+    """The operations of one run, in the order in which they ended."""
+
+    ok: list[Any] = []
+    """The values that they returned."""
+    failed: list[BaseException] = []
+    """The exceptions that were allowed, or that report a transaction which a fault has rolled back."""
+    unknown: list[BaseException] = []
+    """The exceptions of lost connections. These operations may or may not have committed."""
+
+
+def causes_of(error: BaseException | None) -> list[BaseException]:
+    """Return an exception and those that it wraps, as SQLAlchemy's and Django's wrap the driver's."""
+    causes: list[BaseException] = []
+    while error is not None and error not in causes:
+        causes.append(error)
+        error = error.__cause__
+    return causes
+
+
+def sqlstate_of(error: BaseException) -> str:
+    """Return the first SQLSTATE among an exception and its causes, or ""."""
+    for cause in causes_of(error):
+        if code := getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None):
+            return str(code)
+    return ""
+
+
+def is_lost_connection(error: BaseException) -> bool:
+    if code := sqlstate_of(error):
+        return code.startswith(_LOST_CONNECTION)
+    return any(
+        base.__name__ in _CONNECTION_ERRORS for cause in causes_of(error) for base in type(cause).__mro__
+    )
+
+
+def is_injected_retry_error(error: BaseException) -> bool:
+    is_retry_error = sqlstate_of(error) == SqlState.SERIALIZATION_FAILURE
+    return is_retry_error and any(INJECTED_MESSAGE in str(cause) for cause in causes_of(error))

@@ -1,0 +1,66 @@
+"""Records what the clients of a test cluster send and receive, and which faults occur meanwhile."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from txndb.testing.clients import CURRENT_CLIENT, Client, SourceLine
+from txndb.testing.connection_faults import ConnectionFaults
+
+EVENTS_MAX: Final = 200
+
+
+class Event(NamedTuple):
+    """A statement, a result or a remark. `actor` names a client or a connection, or is empty for the cluster."""
+
+    time_s: float
+    actor: str
+    text: str
+    source: SourceLine | None = None
+
+
+class History:
+    """The latest events between `start` and `stop`."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self.is_recording = False
+        self._now_s = now_s
+        self._began_s = 0.0
+        self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self._clients: dict[str, Client] = {}
+        self._connections: dict[object, Client] = {}
+
+    def start(self, clients: Iterable[Client]) -> None:
+        self._events.clear()
+        self._connections.clear()
+        self._clients = {client.name: client for client in clients}
+        self._began_s = self._now_s()
+        self.is_recording = True
+
+    def stop(self) -> list[Event]:
+        self.is_recording = False
+        return list(self._events)
+
+    def add(self, actor: str, text: str, source: SourceLine | None = None) -> None:
+        if self.is_recording:
+            self._events.append(Event(self._now_s() - self._began_s, actor, text, source))
+
+    def client_of(self, connection: object, application_name: str) -> Client:
+        """Return the client that is sending on a connection.
+
+        In a simulation that is the caller. A real cluster's proxy sees only the name with which the connection has
+        logged in, and treats a connection of an unknown name as a client of its own.
+        """
+        if client := CURRENT_CLIENT.get() or self._clients.get(application_name):
+            return client
+        return self._connections.setdefault(connection, Client(f"connection {len(self._connections) + 1}"))
+
+    def faults_of(self, client: Client) -> ConnectionFaults:
+        """Return the faults for a result of `client_of`. A connection of an unknown name gets those of any client."""
+        if client.name in self._clients:
+            return client.faults
+        return next(
+            (known.faults for known in self._clients.values() if known.faults.are_pending), client.faults
+        )

@@ -1,0 +1,212 @@
+"""Watches the bytes of one client connection, to record its statements and to break it at a commit.
+
+    client <--> Tap (RetryFilter) <--> server
+
+It works with any driver. A *commit* is a COMMIT, or a statement that writes outside a transaction block. The tap breaks
+a connection by raising `ConnectionResetError`, after which its caller closes both sides.
+
+Invariants:
+1. After a disconnect before a commit, the server has not received the commit.
+2. After a disconnect after a commit, the commit has succeeded, and the client has seen nothing of the answer.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+from collections import deque
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+import msgspec
+
+from txndb.pgwire import backend, frontend
+from txndb.testing.connection_faults import ConnectionFaults
+from txndb.testing.history import History
+from txndb.testing.statements import ROWS_SHOWN, Statement, with_parameters
+from txndb.text.lexical import without_comments
+from txndb.tools.retryfilter import MessageSplitter, RetryFilter, ready_bytes
+
+_IS_IN_TRANSACTION: Final = {ready_bytes(status): status != b"I" for status in (b"I", b"T", b"E")}
+_BEGINS: Final = re.compile(r"\s*(BEGIN|START)\b")
+_COMMITS: Final = re.compile(r"\s*(COMMIT|END)\b")
+_ROLLS_BACK: Final = re.compile(r"\s*(ROLLBACK|ABORT)\b(?!.*\bTO\b)", re.DOTALL)
+_WRITES: Final = re.compile(r"\s*(WITH\b.*[()]\s*)?(INSERT|UPDATE|DELETE|MERGE|CALL)\b", re.DOTALL)
+
+
+class _Request(msgspec.Struct):
+    """The statements that one ReadyForQuery ends."""
+
+    statements: list[Statement] = []
+    is_simple: bool = False
+    answered_count: int = 0
+
+    @property
+    def running(self) -> Statement:
+        return self.statements[min(self.answered_count, len(self.statements) - 1)]
+
+
+class Tap(RetryFilter):
+    """A `RetryFilter` that also records statements, and loses the connection at a commit."""
+
+    def __init__(self, faults: ConnectionFaults, history: History) -> None:
+        super().__init__(faults.failures)
+        self._cluster_faults = faults
+        self._disconnects = faults.disconnects
+        self._history = history
+        self._client_parser = frontend.FrontendParser()
+        self._client_parser.trust_peer()
+        self._server_parser = backend.BackendParser()
+        self._splitter = MessageSplitter()
+        self._is_watching = False
+        """Until a fault or a history needs more, only the startup and the prepared statements are decoded."""
+        self._application_name = ""
+        self._prepared: dict[str, frontend.Parse] = {}
+        self._bound: dict[str, str] = {}
+        self._open_request = _Request()
+        self._requests: deque[_Request] = deque()
+        self._is_in_transaction = False
+        self._withheld = bytearray()
+
+    # --- the client's side
+
+    def from_client(self, data: bytes) -> tuple[bytes, bytes]:
+        for message in self._decode(data):
+            self._on_client_message(message)
+        onward, back = super().from_client(data)
+        return onward, back and self._to_client(back)
+
+    def _decode(self, data: bytes) -> Sequence[object]:
+        if self._started:
+            if not self._answers:  # Watching begins between requests.
+                self._is_watching |= self._history.is_recording or self._cluster_faults.are_pending
+            messages = self._splitter.feed(data)
+            data = b"".join(whole for kind, whole in messages if self._is_watching or kind == ord("P"))
+        return self._client_parser.feed(data) if data else ()
+
+    def _on_client_message(self, message: object) -> None:
+        match message:
+            case frontend.Startup():
+                self._application_name = message.parameters.get("application_name", "")
+            case frontend.Parse():
+                self._prepared[message.name] = message
+            case frontend.Bind() if message.statement in self._prepared:
+                self._bound[message.portal] = with_parameters(self._prepared[message.statement], message)
+            case frontend.Execute():
+                self._on_statement(self._bound.get(message.portal, ""))
+            case frontend.Query():
+                self._on_statement(message.sql)
+                self._open_request.is_simple = True
+                self._close_request()
+            case frontend.Sync() | frontend.FunctionCall():
+                self._close_request()
+
+    def _close_request(self) -> None:
+        self._requests.append(self._open_request)
+        self._open_request = _Request()
+
+    def _on_statement(self, sql: str) -> None:
+        statement = Statement(sql, self._follow_transaction(sql))
+        self._open_request.statements.append(statement)
+        faults = self._cluster_faults
+        if self._history.is_recording:
+            client = self._history.client_of(self, self._application_name)
+            statement.actor = client.name
+            self._history.add(client.name, sql, None if sql == "BEGIN" else client.source_line())
+            own = self._history.faults_of(client)
+            if own.spared_commits:
+                own.spared_commits -= statement.commits
+            elif own.are_pending:
+                faults = own
+        self._plan = faults.failures
+        self._disconnects = faults.disconnects
+        if statement.commits and self._disconnects.before:
+            self._disconnects.before -= 1
+            self._disconnect(statement, "the connection is lost, and this never arrives")
+
+    def _follow_transaction(self, sql: str) -> bool:
+        """Note whether a transaction block is open after `sql`, and return whether `sql` commits."""
+        commits = False
+        for command in without_comments(sql, empty_quotes=True).upper().split(";"):
+            if _BEGINS.match(command):
+                self._is_in_transaction = True
+            elif _ROLLS_BACK.match(command):
+                self._is_in_transaction = False
+            elif (_COMMITS if self._is_in_transaction else _WRITES).match(command):
+                commits = True
+                self._is_in_transaction = False
+        return commits
+
+    def _disconnect(self, statement: Statement, description: str) -> NoReturn:
+        self._cluster_faults.disconnects.fired += 1
+        self._requests.clear()
+        self._history.add(statement.actor, f"→ FAULT: {description}")
+        raise ConnectionResetError(errno.ECONNRESET, "the connection was reset by the test")
+
+    # --- the server's side
+
+    def from_server(self, data: bytes) -> bytes:
+        """Filter the server's bytes. Empty `data` means that the connection has ended."""
+        if not data:
+            self._on_end()
+            return b""
+        return self._to_client(super().from_server(data))
+
+    def _on_end(self) -> None:
+        unanswered = [statement for request in self._requests for statement in request.statements]
+        self._requests.clear()
+        if unanswered and unanswered[0].actor:
+            self._history.add(unanswered[0].actor, "→ the connection ends without an answer")
+
+    def _to_client(self, data: bytes) -> bytes:
+        """Return what the client may receive now. A commit's answer is withheld while it may still have to be lost."""
+        if not self._is_watching:
+            self._is_in_transaction = _IS_IN_TRANSACTION.get(data[-6:], self._is_in_transaction)
+            return data
+        for message in self._server_parser.feed(data):
+            self._on_server_message(message)
+        self._withheld += data
+        awaited = self._requests[0].statements if self._requests else []
+        if self._disconnects.after and any(statement.commits for statement in awaited):
+            return b""
+        data = bytes(self._withheld)
+        self._withheld.clear()
+        return data
+
+    def _on_server_message(self, message: object) -> None:
+        request = self._requests[0] if self._requests else self._open_request
+        if isinstance(message, backend.ReadyForQuery):
+            if self._requests:
+                self._on_answered(self._requests.popleft())
+            if not self._requests and not self._open_request.statements:
+                self._is_in_transaction = message.status != "I"
+        elif request.statements:
+            self._on_result(request, message)
+
+    def _on_result(self, request: _Request, message: object) -> None:
+        statement = request.running
+        match message:
+            case backend.DataRow() if len(statement.rows) <= ROWS_SHOWN:
+                statement.rows.append(message.values)
+            case backend.CommandComplete():
+                statement.tag = message.tag
+                request.answered_count += 1
+            case backend.Done(kind="I" | "s"):
+                request.answered_count += 1
+            case backend.ErrorResponse():
+                statement.error = f"ERROR {message.fields.get('C')}: {message.fields.get('M')}"
+            case backend.CopyResponse(direction="G"):
+                statement.commits = False  # The client must see this message to go on.
+                if (
+                    self._requests and not request.is_simple
+                ):  # The server ignores the Sync, and awaits another.
+                    self._open_request = self._requests.popleft()
+
+    def _on_answered(self, request: _Request) -> None:
+        has_failed = any(statement.error for statement in request.statements)
+        for statement in request.statements:
+            if self._disconnects.after and statement.has_committed and not has_failed:
+                self._disconnects.after -= 1
+                self._disconnect(statement, "this commits, but the connection is lost before the answer")
+            if statement.actor and (result := statement.describe_result()) not in ("", "BEGIN"):
+                self._history.add(statement.actor, f"→ {result}")
