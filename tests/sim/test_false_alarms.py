@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from random import Random
 
+from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError
+from txndb.sim.application.conditions import Condition, Conditions
 from txndb.sim.canaries.scenes import AT_REST, JOBS, OVERLOADED, Scene
 from txndb.sim.machine.process import SHORT_VERSIONS_US, node_parts
+from txndb.sim.operators.jobs import JobActor
 from txndb.sim.world import World
 from txndb.sql.workers import backup_job
 
@@ -58,3 +62,25 @@ def test_final_check_may_take_longer_than_the_run_keeps_versions():
 def test_node_whose_quota_suffices_need_not_call_itself_slow(monkeypatch):
     monkeypatch.setattr("txndb.sim.lasting.CALLBACK_US", (10, 11))
     assert World(AT_REST.but(lasting="starved").options(1), node_parts()).run().violation == ""
+
+
+def test_machine_that_is_added_between_two_samples_was_starting():
+    hosts = LeaseWorld().hosts
+    conditions = Conditions()
+    conditions.sample(hosts[:2], has_fault=False)
+    conditions.sample(hosts, has_fault=False)
+    assert [conditions.held(Condition.ENDED, 0, 100, machine) for machine in (2, 3)] == [False, True]
+
+
+def test_node_of_a_job_is_resumed_even_if_the_others_have_no_quorum():
+    world = LeaseWorld()
+    first, _, last = world.hosts
+    actor = JobActor(world.hosts, first.shared.trace, print)
+    loop = first.shared.loop
+    loop.run_until_complete(actor.set_up())
+    last.kill()
+    acting = loop.create_task(actor._disturb(Random(0), None, first, 1, None))
+    world.wait(1)
+    assert first.incarnation.paused
+    world.wait(25)
+    assert acting.done() and not first.incarnation.paused

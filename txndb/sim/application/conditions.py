@@ -49,6 +49,8 @@ class Conditions:
         """Note the conditions that hold now. `has_fault` says whether the nemesis is at work."""
         shared = hosts[0].shared
         now_s = shared.loop.time()
+        if not self._processes:  # A machine that appears later has started since the previous sample.
+            self._processes = {host.machine: host.incarnation if host.alive else None for host in hosts}
         for host in hosts:
             for condition in self._failures_of(host):
                 self.note(condition, now_s, host.machine)
@@ -67,7 +69,7 @@ class Conditions:
         serves = host.ready and isinstance(core, NodeCore) and not core.node.placement.store_pool.stopping
         process = host.incarnation if host.alive else None
         is_gone = host.lost and process is None
-        if process is not self._processes.get(host.machine, process) or not (serves or is_gone):
+        if process is not self._processes.get(host.machine) or not (serves or is_gone):
             yield Condition.ENDED
         self._processes[host.machine] = process
         if process is not None and (process.paused or host.shared.network.is_impaired(host.machine)):

@@ -28,6 +28,8 @@ _ROWS: Final = 24
 _JOBS_MAX: Final = 12
 _TIMEOUT_US: Final = 90_000_000
 _CLAIM_S: Final = 2.0
+_FAULT_MAX_S: Final = 20.0
+"""The job's node returns after this time at the latest. If another has lost its data, nothing works without it."""
 _LOOK_S: Final = 0.002
 _LOOKS_MAX: Final = 5000
 _KEY: Final = f"encryption_key = '{'5a' * 32}'"
@@ -169,25 +171,29 @@ class JobActor:
             process.pause()
         others = [other for other in self._hosts if other is not host]
         try:
-            with suppress(TxndbError, ConnectionLostError):
-                if fault == "pause_and_cancel":
-                    job.may_be_canceled = True
-                    await self._run(rng, f"CANCEL JOB {job_id}", hosts=others)
-                    job.told = "canceled"
-                await self._run(rng, _UPDATE, hosts=others)
-                self._updates += 1
-                if rng.random() < 0.7:  # the node comes back only after its successor has finished
-                    await asyncio.sleep(_CLAIM_S)
-                    await self._run(rng, f"RESUME JOB {job_id}", hosts=others)  # makes a node look for jobs
-                    await self._run(
-                        rng, f"SHOW JOB WHEN COMPLETE {job_id}", hosts=others, timeout_us=5_000_000
-                    )
-                else:
-                    await asyncio.sleep(rng.random() * 6)
+            with suppress(TxndbError, ConnectionLostError, TimeoutError):
+                async with asyncio.timeout(_FAULT_MAX_S):
+                    await self._work_during_fault(rng, job, job_id, fault, others)
         finally:
             if fault == "kill":
                 Scene.start(host)
             process.resume()
+
+    async def _work_during_fault(
+        self, rng: Random, job: _Job, job_id: int, fault: str, others: list[SimHost]
+    ) -> None:
+        if fault == "pause_and_cancel":
+            job.may_be_canceled = True
+            await self._run(rng, f"CANCEL JOB {job_id}", hosts=others)
+            job.told = "canceled"
+        await self._run(rng, _UPDATE, hosts=others)
+        self._updates += 1
+        if rng.random() < 0.7:  # the node comes back only after its successor has finished
+            await asyncio.sleep(_CLAIM_S)
+            await self._run(rng, f"RESUME JOB {job_id}", hosts=others)  # makes a node look for jobs
+            await self._run(rng, f"SHOW JOB WHEN COMPLETE {job_id}", hosts=others, timeout_us=5_000_000)
+        else:
+            await asyncio.sleep(rng.random() * 6)
 
     async def check(self) -> None:
         """Wait for each job on the healed cluster, and check its result."""
