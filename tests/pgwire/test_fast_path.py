@@ -441,7 +441,7 @@ SHORTCUTS = {
 @pytest.mark.parametrize(
     ("shortcut", "owner", "name"),
     [
-        ("batch", BatchedStatement, "claim"),
+        ("batch", BatchedStatement, "claim_if_absent"),
         ("batch", Source, "values"),
         ("block", KeyedRun, "claim"),
         ("block", Source, "values"),
