@@ -142,6 +142,20 @@ def test_a_child_cannot_commit_while_its_parent_is_being_deleted(begin):
     assert world.at(3, "TABLE lines") == []
 
 
+@both_levels
+@pytest.mark.parametrize("removal", ["DELETE FROM products", "UPDATE products SET id = 99"])
+def test_removing_a_key_does_not_deadlock_with_a_new_child_of_another(begin, removal):
+    world, writer, buyer, _ = shop()
+    world.execute(writer, begin, f"{removal} WHERE id = 2")
+    world.execute(buyer, READ_COMMITTED)
+    ordering = world.start(buyer.execute(ORDER))
+    world.wait(0.5)
+    world.execute(writer, "COMMIT")
+    world.finish(ordering)
+    world.execute(buyer, "COMMIT")
+    assert world.at(3, "TABLE lines") == [(7, 1, 1)]
+
+
 def test_a_delete_that_began_before_a_foreign_key_existed_leaves_no_orphan():
     world, migration, deleter, buyer = shop()
     world.execute(migration, "BEGIN", "CREATE TABLE picks (product int REFERENCES products)")

@@ -89,6 +89,8 @@ class Builder:
         self.locked_references: set[int] = set()
         """The ids of the reference tables whose rows the plan locks or writes."""
         self.writes_references = False
+        self.checked_children: set[int] = set()
+        """The ids of the tables that refer to keys which the plan may remove from a reference table."""
         self._locking = 0
         """How many of the scans built so far lock their rows, and need `LockAndRecheck`."""
         self._source: ph.Physical | None = None

@@ -84,6 +84,7 @@ class Executable:
     locked_references: frozenset[int] = frozenset()
     """The ids of the reference tables whose rows the plan locks or writes, apart from triggers and cascades."""
     writes_references = False
+    checked_children: frozenset[int] = frozenset()
     shares_rows = False
     handles_large_values = False
     """Whether the plan has yield points that it reaches only with large values or many rows."""
@@ -150,6 +151,7 @@ class Executable:
         self.shares_rows = builder.shares_rows
         self.locked_references = frozenset(builder.locked_references)
         self.writes_references = builder.writes_references
+        self.checked_children = frozenset(builder.checked_children)
         is_large = steps_taken() - steps_before > FUNCTION_NODES
         self.handles_large_values = requirement_count() > requirements_before
         self.may_wait = plan.has_effects or is_large or self.handles_large_values

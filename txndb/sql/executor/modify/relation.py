@@ -9,6 +9,7 @@ from txndb.errors import ConcurrentUpdateError, InternalError, SqlError, sql_err
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, batch_assign, row_condition
 from txndb.sql.executor.context import Bindings, ExecContext
@@ -32,6 +33,24 @@ from txndb.txn.api import Lock, Txn
 from txndb.txn.buffer.key_set import KeySet
 
 
+def _checked_children(catalog: Catalog, plan: ModifyPlan) -> list[int]:
+    """Return the ids of the tables whose foreign keys refer to columns that the plan may change or delete."""
+    table = plan.table
+    if isinstance(plan, InsertPlan):
+        changed = {position for position, _ in plan.conflict.assignments} if plan.conflict else set()
+    elif isinstance(plan, DeletePlan) or plan.actions:
+        changed = set(range(len(table.columns)))
+    else:
+        changed = {position for position, _ in (*plan.assignments, *plan.generated)}
+    return [
+        child.id
+        for child in catalog.tracking(None).referencing(table.id)
+        if any(
+            key.table_id == table.id and not changed.isdisjoint(key.referenced) for key in child.foreign_keys
+        )
+    ]
+
+
 class ResultRelation:
     """A table or view that a statement writes to, with its compiled constraints and its row writer.
 
@@ -45,6 +64,7 @@ class ResultRelation:
         if plan.table.is_reference:
             builder.locked_references.add(plan.table.id)
             builder.writes_references = True
+            builder.checked_children.update(_checked_children(builder.catalog, plan))
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
         checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)

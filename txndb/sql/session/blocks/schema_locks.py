@@ -85,13 +85,17 @@ class SchemaLocks:
 
         It needs the descriptors of the reference tables that it locks. Unless it accesses single rows by key, it also
         shuts out the writers of the altered tables that it reads (rule D11).
+
+        If it may remove a key of a reference table, it shuts out the writers of the referring tables. They would find
+        the key in their cache and wait for the locks of its foreign key check, while its COMMIT waits for them.
         """
         if self._services.kv.version_in_use < Since.METADATA_LOCKS:
             return None
         if self._txn.no_wound and (table_ids := executable.locked_references - self._queued_references):
             return partial(self._queue_on_references, table_ids)
         altered = [] if executable.may_be_batched else altered_tables_read(committed, own, executable.plan)
-        keys = self.missing_keys(committed, own, altered) if altered else NO_KEYS
+        scanned = [*altered, *executable.checked_children]
+        keys = self.missing_keys(committed, own, scanned) if scanned else NO_KEYS
         return partial(self.shut_out, keys) if keys else None
 
     async def _queue_on_references(self, table_ids: frozenset[int], lock_timeout_us: int) -> None:
