@@ -15,6 +15,7 @@ import txndb
 from tests.support.skips import Capability, require
 from txndb.client.target import parse_target
 from txndb.server.disk.datadir import DataDir
+from txndb.tools.localcluster import LocalCluster
 
 
 @pytest.fixture(scope="module")
@@ -202,3 +203,25 @@ def test_malformed_startup_options_are_ignored_with_a_warning():
             "WARNING:  ignoring invalid start-up options: statement_timeout=5s -c lock_timeout"
         ]
         assert conn.execute("SHOW work_mem").fetchall() == [("7MB",)]
+
+
+@pytest.mark.process
+def test_directory_opens_as_an_embedded_database_only_until_its_node_has_a_peer(tmp_path):
+    require(Capability.ROCKSDICT)
+    with LocalCluster(tmp_path, 1) as cluster:
+        [first] = cluster.nodes
+        data = first.directory / "data"
+        first.stop()
+        with txndb.connect(data) as conn:
+            conn.execute("CREATE TABLE kept AS SELECT 7")
+        cluster.restart(first)
+        cluster.add()
+        first.kill()
+        log = {path: path.read_bytes() for path in (data / "log").iterdir()}
+        with pytest.raises(txndb.Error, match="node 1 of a cluster of 2 nodes") as caught:
+            txndb.connect(data)
+        assert "txndb start" in caught.value.hint
+        assert log == {path: path.read_bytes() for path in (data / "log").iterdir()}
+        cluster.restart(first)
+        with txndb.connect(first.url) as conn:
+            assert conn.execute("TABLE kept").fetchall() == [(7,)]

@@ -1,4 +1,4 @@
-"""The examples in the README and the tutorial run as written, and print the documented output.
+"""The examples in the README, the tutorial and a guide run as written, and print the documented output.
 
 `sh` blocks run in one shell, and `sql` blocks in `txndb sql`. A `python` block is executed, or saved if its first
 line names a file. A `text` block is the expected output of the previous block, with … as a wildcard. Only the ports
@@ -58,7 +58,11 @@ class Terminal:
             self.run(f"until txndb sql -e {shlex.quote(IS_REPLICATED)} | grep -q yes; do :; done")
         if command.endswith("&"):
             first = f"--sql {self.ports['7432']} --rpc {self.ports['7433']} --http {self.ports['7480']}"
-            command = command[:-1] + (first if "--data n1" in command else "--rpc 0 --http 0") + " &"
+            command = (
+                command[:-1]
+                + (first if re.search("--data (n1|bank.db)", command) else "--rpc 0 --http 0")
+                + " &"
+            )
             command = command if "--sql" in command else command[:-1] + "--sql 0 &"
         print(f"{command}\necho {DONE} $?", file=self.shell.stdin, flush=True)
         output = self.read_until(DONE)
@@ -90,7 +94,9 @@ class Terminal:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial/getting-started.md"])
+@pytest.mark.parametrize(
+    "page", ["README.md", "docs/tutorial/getting-started.md", "docs/guides/from-a-file-to-a-cluster.md"]
+)
 def test_readme_and_tutorial_examples_run_and_print_the_documented_output(page, tmp_path):
     ports = {port: str(free_port()) for port in ("7432", "7433", "7480", "7532", "7632")}
     text = re.sub("|".join(ports), lambda found: ports[found[0]], (ROOT / page).read_text("utf-8"))

@@ -183,10 +183,13 @@ class Node:
     # -- lifecycle -----------------------------------------------------------------------------------------
 
     @classmethod
-    async def open(cls, env: Environment, options: NodeOptions | None = None) -> Node:
+    async def open(
+        cls, env: Environment, options: NodeOptions | None = None, *, is_embedded: bool = False
+    ) -> Node:
         """Recover a node from its disk; it serves only after `start`.
 
-        Raises `CorruptionError` or `StoreError` when what is on disk cannot be served.
+        Raises `CorruptionError` or `StoreError` when what is on disk cannot be served. An embedded node reaches no
+        peers, so it refuses the store of a larger cluster before it writes anything.
         """
         node = cls(env, options or NodeOptions())
         CHARGED.set(node.memory.open(MemoryKind.VALUE, None))  # The node's tasks inherit this.
@@ -196,6 +199,19 @@ class Node:
                 node.engine.close()
                 raise decommissioned(identity.node)
             members = load_members(node.engine)
+            peers = [
+                member
+                for member in members
+                if member.node != identity.node and node.policy.stage(member.node) < DecommissionStage.REFUSED
+            ]
+            if is_embedded and peers:
+                node.engine.close()
+                raise StoreError(
+                    f"cannot open the directory as an embedded database: it belongs to node {identity.node} of a "
+                    f"cluster of {len(peers) + 1} nodes",
+                    hint="Start the nodes with txndb start --data DIRECTORY, and connect by their URL. "
+                    "If the other nodes are lost for good, see txndb node recover --help.",
+                )
             await check_sole_process(env, identity, members)
             await node._take_identity(fill_in_host(identity, members), fresh=False)
             node.store.lifecycle.load()

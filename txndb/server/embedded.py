@@ -36,7 +36,7 @@ from txndb.server.config import parse_size
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.machinedir import MachineDir
 from txndb.server.environment import RealEnvironment, exception_handler
-from txndb.server.main import new_event_loop
+from txndb.server.event_loop import new_event_loop
 from txndb.server.resources import plan_memory
 from txndb.server.timesource import make_time_source
 
@@ -218,7 +218,7 @@ class Embedded:
         from txndb.cluster.options import NodeOptions, RaftOptions
 
         raft = RaftOptions.for_store(has_disk=self._path is not None)
-        return await Node.open(environment, NodeOptions(memory=self._memory, raft=raft))
+        return await Node.open(environment, NodeOptions(memory=self._memory, raft=raft), is_embedded=True)
 
     def _record_failure(self, error: BaseException) -> None:
         """Log the first fatal error, and keep it for `connect`. Later errors are usually its consequences."""

@@ -50,6 +50,7 @@ from txndb.server.environment import (
     stderr_event,
     stop_tracking_generators,
 )
+from txndb.server.event_loop import new_event_loop
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
@@ -573,12 +574,3 @@ def explain(error: TxndbError) -> str:
     """Format an error with its detail and hint as one line."""
     parts = [error.message, error.detail, error.hint]
     return " ".join(" ".join(part.split()).rstrip(".") + "." for part in parts if part)
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Create a uvloop loop if it is installed (twice as fast on sockets), or else asyncio's own."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop()
-    return uvloop.new_event_loop()

@@ -186,6 +186,10 @@ def test_invalid_url_error_does_not_reveal_the_password(url):
     assert "hunter2" not in output
 
 
+def test_directory_as_source_gets_the_commands_that_move_an_embedded_database(tmp_path):
+    assert "txndb start --data" in migrate(str(tmp_path), str(tmp_path), exit_code=1)
+
+
 def test_url_is_converted_to_an_equivalent_libpq_connection_string():
     address = parse_url("txndb://u:a%27%5C%20b@one,two:5/d%20b?sslmode=verify-full", "URL")
     assert conninfo_to_dict(connection_string(address, with_secrets=True)) == {

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from tests.support.pgwire.fake_session import FakeSession, FakeTypes
 from txndb.errors import sql_error
-from txndb.server.main import new_event_loop
+from txndb.server.event_loop import new_event_loop
 from txndb.server.pg.listener import PgServer
 
 T = TypeVar("T")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from msgspec.structs import asdict
 
 from txndb.client import InterfaceError
@@ -20,6 +22,12 @@ def parse_url(url: str, what: str) -> Target:
         raise MigrationError(error.message, "Correct or unset the variable.") from None
     except InterfaceError:
         address = Target()
+    if address.path is not None and os.path.isdir(address.path):
+        raise MigrationError(
+            f"{what} is a directory, but txndb migrate connects two servers",
+            "Serve an embedded database with txndb start --data DIRECTORY, and let other nodes join it. "
+            "Or copy it with txndb backup create --url DIRECTORY and txndb backup restore.",
+        )
     if address.embedded or not url.partition("://")[0].isalpha():
         raise MigrationError(
             f"{what} is not a valid URL",
