@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -367,3 +368,44 @@ def test_types_and_definitions_are_shown_as_by_psql(node_url: str) -> None:
 )
 def test_definition_of_a_wrong_name_is_an_error(run: Run, command: str, message: str) -> None:
     assert message in run(command)[1]
+
+
+def test_g_and_gx_change_the_output_of_one_statement(run: Run) -> None:
+    output, _ = run("SELECT 1 a, 2 b \\gx\n\\g (format=unaligned tuples_only fieldsep=')') out\n\\g")
+    assert re.fullmatch(r"-\[ RECORD 1 \]-*\na \| 1\nb \| 2\n.*a,b\n1,2\n", output, re.DOTALL)
+    assert Path("out").read_text() == "1)2\n"
+
+
+def test_gset_stores_exactly_one_row_in_variables(run: Run) -> None:
+    assert run('\\set p_c 0\nSELECT 1 a, true "B", NULL c \\gset p_ \\echo :p_a :p_B :p_c') == (
+        "1 t :p_c\n",
+        "",
+    )
+    assert "controls the shell" in run('SELECT 1 "ON_ERROR_STOP" \\gset')[1]
+    for query, problem in [
+        ("SELECT WHERE false", "returned 0"),
+        ("VALUES (1), (2)", "returned 2"),
+        ("SELECT 1", "invalid variable name"),
+    ]:
+        output, messages = run(f"{query} \\gset\n\\echo never")
+        assert not output and problem in messages
+
+
+def test_listings_show_sizes_and_settings(run: Run) -> None:
+    for command in ("\\dt+ people", "\\di+", "\\d+", "\\l+ defaultdb"):
+        assert re.search(r",Size.*,\d+ (bytes|kB)", run(command)[0], re.DOTALL), command
+    changed, _ = run("SET work_mem = '5MB';\n\\dconfig")
+    assert "work_mem,5MB" in changed and "lock_timeout" not in changed
+    assert "txndb.compatibility,postgres15" in run("\\dconfig txndb.comp*")[0]
+    assert 'DateStyle,"ISO, MDY",string,user' in run("\\dconfig+ datest*")[0]
+
+
+def test_ef_puts_the_edited_function_in_the_query_buffer(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("editor.py").write_text(
+        "import pathlib, sys\n"
+        "path = pathlib.Path(sys.argv[2])\n"
+        "path.write_text(path.read_text().replace('100', sys.argv[1]))\n"
+    )
+    monkeypatch.setenv("PSQL_EDITOR", f"{sys.executable} editor.py")
+    script = "BEGIN; CREATE FUNCTION line_number() RETURNS int LANGUAGE sql AS 'SELECT 100';\n"
+    assert run(script + "\\ef line_number() 1\n\\g\nSELECT line_number();") == ("line_number\n4\n", "")

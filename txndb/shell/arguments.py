@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from typing import Final
@@ -62,3 +63,22 @@ def switch(argument: str, now: bool) -> bool:
     if argument and argument.lower() not in _TRUTHS:
         raise CommandError(f"expected on or off, not {argument}")
     return _TRUTHS.get(argument.lower(), not now)
+
+
+def file_path(argument: str, variables: Mapping[str, str]) -> str:
+    """Parse an argument that names a file."""
+    if argument.startswith(("'", '"', ":")):
+        argument = unquoted(" ".join(words(argument, variables)))
+    return os.path.expanduser(argument)
+
+
+def output_path(argument: str, variables: Mapping[str, str]) -> str:
+    """Parse an argument that names the destination of results."""
+    if argument.startswith("|"):
+        raise CommandError("output to a pipe (|command) is not supported: give a file name")
+    return file_path(argument, variables)
+
+
+def check_variable_name(name: str) -> None:
+    if not re.fullmatch(r"\w+", name):
+        raise CommandError(f"invalid variable name: {name}")

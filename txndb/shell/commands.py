@@ -2,35 +2,47 @@
 
 from __future__ import annotations
 
-import io
 import os
 import re
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-from itertools import count
 from typing import Final, NamedTuple
 
 import click
 
 from txndb.client import Error
-from txndb.shell import definitions, describe
-from txndb.shell.arguments import CommandError, substitute, switch, unquoted, words
+from txndb.shell import definitions, describe, sending
+from txndb.shell.arguments import (
+    CommandError,
+    check_variable_name,
+    file_path,
+    output_path,
+    switch,
+    unquoted,
+    words,
+)
 from txndb.shell.copyfiles import copy
 from txndb.shell.output import PrintOptions, format_error
 from txndb.shell.passwords import change_password, log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
 from txndb.shell.sql_help import help_on
+from txndb.shell.statements import split_command
 
-_WATCH: Final = re.compile(
-    r"(?:(?:i|interval)=)?(?P<seconds>\d{0,6}\.?\d{1,3})|(?:c|count)=(?P<times>[1-9]\d*)"
-)
 _DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
 
 
 def dispatch(runner: Runner, line: str) -> None:
     """Run one backslash command."""
+    following = ""
+    if line.startswith("\\g"):  # As in `\gset \echo :total`, another command may follow.
+        own, following = split_command(line[1:])
+        line = "\\" + own.strip()
+    _run_command(runner, line)
+    if following:
+        runner.feed(following.removeprefix("\\\\") + "\n")
+
+
+def _run_command(runner: Runner, line: str) -> None:
     word, *rest = line.rstrip("; ").split(maxsplit=1)
     if word == "\\f":  # A semicolon is a common field separator.
         rest = line.split(maxsplit=1)[1:]
@@ -114,9 +126,7 @@ def _title(runner: Runner, argument: str) -> None:
 
 
 def _output(runner: Runner, argument: str) -> None:
-    if argument.startswith("|"):
-        raise CommandError("output to a pipe (|command) is not supported: give a file name")
-    runner.display.redirect(_path(runner, argument))
+    runner.display.redirect(output_path(argument, runner.variables))
 
 
 def _echo(runner: Runner, argument: str) -> None:
@@ -135,8 +145,7 @@ def _set(runner: Runner, argument: str) -> None:
         return
     name, *parts = words(argument, runner.variables)
     value = "".join(parts)
-    if not re.fullmatch(r"\w+", name):
-        raise CommandError(f"invalid variable name: {name}")
+    check_variable_name(name)
     if name == "ON_ERROR_STOP":
         switch(value, False)
     elif name == "AUTOCOMMIT":
@@ -148,18 +157,14 @@ def _unset(runner: Runner, argument: str) -> None:
     runner.variables.pop(argument, None)
 
 
-def _path(runner: Runner, argument: str) -> str:
-    if argument.startswith(("'", '"', ":")):
-        argument = unquoted(" ".join(words(argument, runner.variables)))
-    return os.path.expanduser(argument)
-
-
 def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
     if not argument:
         raise CommandError("a file name is required")
     try:
         runner.run_file(
-            os.path.join(os.path.dirname(runner.script.name) if relative else "", _path(runner, argument))
+            os.path.join(
+                os.path.dirname(runner.script.name) if relative else "", file_path(argument, runner.variables)
+            )
         )
     finally:
         runner.restriction = ""  # An aborted dump has not lifted its restriction.
@@ -187,49 +192,14 @@ def _encoding(runner: Runner, argument: str) -> None:
 # the current statement
 
 
-def _take_statement(runner: Runner) -> str:
-    runner.last = substitute(runner.buffer.strip(), runner.variables) or runner.last
-    runner.buffer = ""
-    if not runner.last:
-        raise CommandError("the query buffer is empty and there is no previous statement")
-    return runner.last
-
-
 def _edit(runner: Runner, argument: str) -> None:
     if argument:
-        click.edit(filename=_path(runner, argument))
+        click.edit(filename=file_path(argument, runner.variables))
         _include(runner, argument)
         return
     edited = click.edit(runner.buffer or (runner.last and runner.last + ";"), extension=".sql")
     if edited is not None:
-        runner.buffer = ""
-        for line in io.StringIO(edited.rstrip() + "\n"):
-            runner.feed(line)
-
-
-def _watch(runner: Runner, argument: str) -> None:
-    sql = _take_statement(runner)
-    seconds = 2.0
-    times = 0
-    for word in words(argument, runner.variables):
-        if (found := _WATCH.fullmatch(word)) is None:
-            raise CommandError(f"invalid argument {word}: expected an interval in seconds or count=N")
-        seconds = float(found["seconds"] or seconds)
-        times = int(found["times"] or times)
-    options = runner.display.options
-    # A pager would stop the repetition until the user leaves it.
-    pager = options.pager
-    options.pager = "off"
-    try:
-        with suppress(KeyboardInterrupt):
-            for number in count(1):
-                if options.is_human_readable:
-                    runner.display.write(f"{time.strftime('%c')} (every {seconds:g}s)\n\n")
-                if not runner.run(sql) or number == times:
-                    return
-                time.sleep(seconds)
-    finally:
-        options.pager = pager
+        runner.replace_buffer(edited)
 
 
 # the connection
@@ -321,7 +291,10 @@ COMMANDS: Final = {
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),
     "\\z": Command(describe.list_privileges, "[PATTERN]", "same as \\dp"),
-    "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
+    "\\l": Command(describe.list_databases, "[PATTERN]", "databases", "+"),
+    "\\dconfig": Command(
+        describe.list_settings, "[PATTERN]", "settings; without a pattern, the changed ones", "+"
+    ),
     "\\sf": Command(
         definitions.show_function, "FUNCTION", "a function's definition; + numbers the lines", "+"
     ),
@@ -345,7 +318,13 @@ COMMANDS: Final = {
     "\\i": Command(_include, "FILE", "run a file"),
     "\\ir": Command(partial(_include, relative=True), "FILE", "run a file beside the running script"),
     "\\e": Command(_edit, "[FILE]", "edit the statement or a file, and run it"),
-    "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement repeatedly"),
+    "\\ef": Command(definitions.edit_function, "[FUNCTION [LINE]]", "edit a function, or write a new one"),
+    "\\g": Command(sending.send, "[(OPTIONS)] [FILE]", "run the statement, with these options of \\pset"),
+    "\\gx": Command(
+        partial(sending.send, expanded=True), "[(OPTIONS)] [FILE]", "like \\g, with one column per line"
+    ),
+    "\\gset": Command(sending.store_row, "[PREFIX]", "run the statement, and store its row in variables"),
+    "\\watch": Command(sending.watch, "[SECONDS] [count=N]", "run the statement repeatedly"),
     "\\restrict": Command(_restrict, "KEY", "refuse backslash commands"),
     "\\unrestrict": Command(_unrestrict, "KEY", "allow backslash commands again"),
     "\\h": Command(_sql_help, "[STATEMENT]", "the syntax of a SQL statement"),

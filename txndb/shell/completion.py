@@ -99,8 +99,11 @@ class SqlCompleter(Completer):
                 if statement.startswith(begun)
             ]
             return _matching(word, sorted({rest.split()[0].lower() for rest in rests}))
-        if name in ("\\i", "\\ir", "\\o", "\\e") or words[-2].lower() in ("from", "to"):
+        if name in ("\\i", "\\ir", "\\o", "\\e", "\\g", "\\gx") or words[-2].lower() in ("from", "to"):
             return PathCompleter(expanduser=True).get_completions(Document(word.lstrip("'")), event)
+        name = name.removesuffix("+")
+        if name == "\\dconfig":
+            return _matching(word, self._names.settings)
         if name in _LISTED_BY:
             return _matching(word, self._names.objects.get(_LISTED_BY[name], ()))
         choices = {

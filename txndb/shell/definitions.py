@@ -1,8 +1,11 @@
-"""The commands \\sf and \\sv, which show the statement that defines a function or a view."""
+"""The commands \\sf and \\sv, which show the statement that defines a function or a view, and \\ef."""
 
 from __future__ import annotations
 
+import os
 from typing import Final
+
+import click
 
 from txndb.shell.arguments import CommandError
 from txndb.shell.runner import Runner
@@ -13,12 +16,45 @@ SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relkind::text,
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid = %s::text::regclass"""
 _BODY_STARTS: Final = ("AS ", "BEGIN ", "RETURN ")
+_NEW_FUNCTION: Final = (
+    "CREATE FUNCTION name()\n RETURNS integer\n LANGUAGE sql\nAS $function$\n\n$function$\n"
+)
 
 
 def show_function(runner: Runner, argument: str, modifiers: str = "") -> None:
     """Show a function or a procedure. With `+`, number the lines of its body, as error messages do."""
     if not argument:
         raise CommandError("a function name is required")
+    header, body = _function_lines(runner, argument)
+    _show(runner, header, body, is_numbered="+" in modifiers)
+
+
+def edit_function(runner: Runner, argument: str) -> None:
+    """Edit a function's definition, or a template for a new one. A number after the name is a line of the body.
+
+    The edited text runs if it ends with a semicolon, and otherwise waits in the query buffer.
+    """
+    name, _, line = argument.rpartition(" ")
+    if not name or not line.isdecimal():
+        name = argument
+        line = ""
+    editor = next(filter(None, map(os.environ.get, ("PSQL_EDITOR", "VISUAL", "EDITOR"))), None)
+    text = _NEW_FUNCTION
+    if name:
+        header, body = _function_lines(runner, name.strip())
+        text = "\n".join([*header, *body, ""])
+        if line:
+            option = os.environ.get("PSQL_EDITOR_LINENUMBER_ARG", "+")
+            editor = f"{editor or 'vi'} {option}{len(header) + int(line)}"
+    edited = click.edit(text, editor=editor, extension=".sql")
+    if edited is None:
+        runner.warn("The definition was not changed.\n")
+    else:
+        runner.replace_buffer(edited)
+
+
+def _function_lines(runner: Runner, argument: str) -> tuple[list[str], list[str]]:
+    """Return the lines of a function's definition before its body, and those of the body."""
     cast = "regprocedure" if argument.endswith(")") else "regproc"
     query = f"SELECT pg_catalog.pg_get_functiondef(%s::text::{cast}::oid)"
     [(definition,)] = runner.conn.execute(query, (argument,)).fetchall()
@@ -26,7 +62,7 @@ def show_function(runner: Runner, argument: str, modifiers: str = "") -> None:
         raise CommandError(f"the function {argument} has no definition to show")
     lines = definition.removesuffix("\n").split("\n")
     body = next((index for index, line in enumerate(lines) if line.startswith(_BODY_STARTS)), 0)
-    _show(runner, lines[:body], lines[body:], is_numbered="+" in modifiers)
+    return lines[:body], lines[body:]
 
 
 def show_view(runner: Runner, argument: str, modifiers: str = "") -> None:

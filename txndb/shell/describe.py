@@ -11,9 +11,28 @@ from txndb.client import Connection
 from txndb.shell.arguments import CommandError, unquoted, words
 from txndb.shell.runner import Runner
 
-DATABASES: Final = """\
-SELECT d.datname AS "Name", pg_catalog.pg_get_userbyid(d.datdba) AS "Owner"
+_DATABASES: Final = """\
+SELECT d.datname AS "Name", pg_catalog.pg_get_userbyid(d.datdba) AS "Owner"{more}
 FROM pg_catalog.pg_database d WHERE d.datname ~ %s ORDER BY 1"""
+# The columns for locales differ among PostgreSQL's versions, so they are read from the row as JSON.
+_DATABASE_DETAILS: Final = """, pg_catalog.pg_encoding_to_char(d.encoding) AS "Encoding",
+  CASE to_jsonb(d) ->> 'datlocprovider' WHEN 'i' THEN 'icu' WHEN 'b' THEN 'builtin' ELSE 'libc' END
+    AS "Locale Provider", d.datcollate AS "Collate", d.datctype AS "Ctype",
+  COALESCE(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', '') AS "Locale",
+  COALESCE(to_jsonb(d) ->> 'daticurules', '') AS "ICU Rules",
+  COALESCE(array_to_string(d.datacl, chr(10)), '') AS "Access privileges",
+  CASE WHEN pg_catalog.has_database_privilege(d.oid, 'CONNECT')
+    THEN pg_catalog.pg_size_pretty(pg_catalog.pg_database_size(d.oid)) ELSE 'No Access' END AS "Size",
+  (SELECT spcname FROM pg_catalog.pg_tablespace WHERE oid = d.dattablespace) AS "Tablespace",
+  COALESCE(pg_catalog.shobj_description(d.oid, 'pg_database'), '') AS "Description" """
+
+_SETTINGS: Final = """\
+SELECT s.name AS "Parameter", pg_catalog.current_setting(s.name) AS "Value"{more}
+FROM pg_catalog.pg_settings s
+WHERE s.name ~* %s AND (%s OR (s.source <> 'default' AND s.setting IS DISTINCT FROM s.boot_val)) ORDER BY 1"""
+_SETTING_DETAILS: Final = """, s.vartype AS "Type", s.context AS "Context",
+  COALESCE((SELECT array_to_string(paracl, chr(10)) FROM pg_catalog.pg_parameter_acl WHERE parname = lower(s.name)), '')
+    AS "Access privileges" """
 
 SCHEMAS: Final = """\
 SELECT nspname AS "Name", pg_catalog.pg_get_userbyid(nspowner) AS "Owner" FROM pg_catalog.pg_namespace
@@ -120,6 +139,7 @@ _PRIVILEGES: Final = f""", COALESCE(array_to_string(c.relacl, chr(10)), '') AS "
   array_to_string(ARRAY({_POLICIES} WHERE schemaname = n.nspname AND tablename = c.relname ORDER BY 1), chr(10))
     AS "Policies" """
 _INDEXED: Final = ', x.indrelid::regclass::text AS "Table"'
+_SIZE: Final = """, COALESCE(pg_catalog.pg_size_pretty(pg_catalog.pg_table_size(c.oid)), '') AS "Size" """
 _COMMENT: Final = ", COALESCE(pg_catalog.obj_description(c.oid, 'pg_class'), '') AS \"Description\""
 _COLUMN_COMMENT: Final = ", COALESCE(pg_catalog.col_description(a.attrelid, a.attnum), '') AS \"Description\""
 
@@ -162,8 +182,8 @@ _VERBOSE_SECTIONS: Final = {
 _WILDCARDS: Final = {"*": ".*", "?": "."}
 
 
-def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
-    """Convert a psql name pattern, such as `public.user*`, to regular expressions for the schema and the name.
+def _pattern_parts(pattern: str) -> list[str]:
+    """Convert a psql name pattern, such as `public.user*`, to a regular expression for each part between dots.
 
     `*` and `?` are wildcards, and the other operators of regular expressions, except `$` and `[]`, keep their meaning.
     Text in double quotes is literal, and other letters are folded to lower case.
@@ -176,6 +196,12 @@ def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
             parts[-1] += re.escape(unquoted(piece))
         else:
             parts[-1] += _WILDCARDS.get(piece, piece.lower())
+    return parts
+
+
+def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
+    """Convert a pattern to regular expressions for the schema and the name."""
+    parts = _pattern_parts(pattern)
     *database, schema, name = parts if parts[1:] else [".*", *parts]
     if database:
         [(current,)] = runner.conn.execute("SELECT current_database()").fetchall()
@@ -201,10 +227,23 @@ def relations(kinds: str, runner: Runner, argument: str, modifiers: str = "") ->
     """List the relations whose `relkind` is among `kinds`."""
     pattern = _pattern(runner, argument)
     query = _RELATIONS.format(
-        more=(_INDEXED if "i" in kinds else "") + (_COMMENT if "+" in modifiers else "")
+        more=(_INDEXED if "i" in kinds else "") + (_COMMENT + _SIZE if "+" in modifiers else "")
     )
     with_system = bool(pattern) or "S" in modifiers
     runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), with_system)))
+
+
+def list_databases(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List databases, with `+` also their locales, privileges and sizes."""
+    listing(_DATABASES.format(more=_DATABASE_DETAILS if "+" in modifiers else ""), runner, argument)
+
+
+def list_settings(runner: Runner, argument: str, modifiers: str = "") -> None:
+    """List the settings that match the pattern, or without one those that differ from their defaults."""
+    pattern = _pattern(runner, argument)
+    name = r"\.".join(_pattern_parts(pattern))
+    query = _SETTINGS.format(more=_SETTING_DETAILS if "+" in modifiers else "")
+    runner.display.show(runner.conn.execute(query, (f"^({name})$", bool(pattern))))
 
 
 def list_extensions(runner: Runner, argument: str, modifiers: str = "") -> None:

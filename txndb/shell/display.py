@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from copy import copy
 from io import FileIO
 from typing import Final
 
@@ -80,6 +82,29 @@ class Display:
         self._file = FileIO(path, "w") if path else None
         if old is not None:
             old.close()
+
+    @contextmanager
+    def redirected(self, path: str) -> Iterator[None]:
+        """Send the results of a block to the file at `path`. An empty path keeps the current destination."""
+        outer = self._file
+        if path:
+            self._file = FileIO(path, "w")
+        try:
+            yield
+        finally:
+            if path:
+                self.redirect("")
+                self._file = outer
+
+    @contextmanager
+    def restoring_options(self) -> Iterator[None]:
+        """Undo a block's changes to the options."""
+        outer = self.options
+        self.options = copy(outer)
+        try:
+            yield
+        finally:
+            self.options = outer
 
     def describe(self, name: str) -> str:
         """Return a line that shows an option and its value."""

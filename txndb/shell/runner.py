@@ -8,6 +8,7 @@ Invariants:
 
 from __future__ import annotations
 
+import io
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -126,19 +127,25 @@ class Runner:
             self._line = number
             self._dispatch(self, command)
 
+    def replace_buffer(self, text: str) -> None:
+        """Take text from an editor in place of the buffer, and run the statements that are complete."""
+        self.buffer = ""
+        for line in io.StringIO(text.rstrip() + "\n"):
+            self.feed(line)
+
     def _run_part(self, text: str, start: int, end: int, last_line: int) -> None:
         self._line = last_line - text.count("\n", start, len(text) - 1)
         self.last = substitute(text[start:end].rstrip(), self.variables)
         self.run_inline(self.last)
 
-    def run_inline(self, sql: str) -> bool:
+    def run_inline(self, sql: str, *, take_rows: Callable[[Cursor], None] | None = None) -> bool:
         """Run a statement like `run`, and supply the data if it is a COPY … FROM STDIN.
 
         The data is typed at the terminal, read from the script's data file, or taken from the script lines that follow
         the statement.
         """
         if not copies_in(sql):
-            return self.run(sql)
+            return self.run(sql, take_rows=take_rows)
         if self.typed_data is not None and self.interactive:
             return self.run(sql, copy_lines(self.typed_data()))
         if self._data_file is not None:
@@ -165,13 +172,18 @@ class Runner:
         sql: str,
         data: Iterable[bytes] | None = None,
         sink: Callable[[Iterable[bytes]], None] | None = None,
+        *,
+        take_rows: Callable[[Cursor], None] | None = None,
     ) -> bool:
-        """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`."""
+        """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`.
+
+        `take_rows` receives a result's rows instead of the display.
+        """
         started = time.perf_counter() - self.display.paged_s
         done = False
         try:
             try:
-                self._send(sql, data, sink)
+                self._send(sql, data, sink, take_rows or self.display.show)
             finally:
                 for notice in self.conn.notices:
                     self.warn(f"{self.script.place(self._line)}{notice}\n")
@@ -191,7 +203,11 @@ class Runner:
         return done
 
     def _send(
-        self, sql: str, data: Iterable[bytes] | None, sink: Callable[[Iterable[bytes]], None] | None
+        self,
+        sql: str,
+        data: Iterable[bytes] | None,
+        sink: Callable[[Iterable[bytes]], None] | None,
+        take_rows: Callable[[Cursor], None],
     ) -> None:
         if data is not None:
             sample = DataSample(data)
@@ -212,13 +228,13 @@ class Runner:
             for chunk in self.conn.copy_out(sql):
                 self.display.write(chunk.decode(errors="surrogateescape"))
         else:
-            self._show(self.conn.execute(sql))
+            self._show(self.conn.execute(sql), take_rows)
 
-    def _show(self, cursor: Cursor) -> None:
+    def _show(self, cursor: Cursor, take_rows: Callable[[Cursor], None]) -> None:
         more: bool | None = True
         while more:
             if cursor.description is not None:
-                self.display.show(cursor)
+                take_rows(cursor)
                 if cursor.statusmessage.startswith(_CHANGES_ROWS):
                     self._tag(cursor.statusmessage)
             elif cursor.statusmessage:
