@@ -15,7 +15,9 @@ from tests.support.skips import Capability, require
 from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
+from txndb.console.statements import _with_plan
 from txndb.releases.versions import Since
+from txndb.sql.catalog.activity import StatementKey
 from txndb.sql.explain import describe
 from txndb.sql.plan import physical
 from txndb.sql.session.shared.statement_stats import BOUNDS_US
@@ -264,3 +266,10 @@ def test_overview_counts_only_the_nodes_with_connections_and_ranges_have_distinc
     assert "SQL connections0On 0 of 3 nodes" in world.text("overview")
     ranges = world.text("ranges")
     assert "1 | / |" in ranges and "2 | start of the tables |" in ranges
+
+
+def test_only_long_statements_are_folded_with_or_without_a_plan():
+    for plan in (None, (1, "Result")):
+        assert "folded" not in _with_plan(StatementKey(0, 0, "SELECT $1"), plan)
+        cell = _with_plan(StatementKey(0, 0, "SELECT " + "a, " * 99 + "z"), plan)
+        assert re.match(r'<details><summary id=[^>]+><code class="folded">SELECT.*z</code>', cell)

@@ -32,6 +32,7 @@ _PLANS: Final = "console plans"
 _TRACES: Final = "console traces"
 _STATEMENTS_PER_PAGE: Final = 25
 _TRACES_PER_PAGE: Final = 3
+_UNFOLDED_CHARACTERS_MAX: Final = 100
 
 
 class _Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -161,7 +162,7 @@ class StatementPages:
         )
         note = (
             "Since each node started, timed until the first rows. Ranges are the mean of those in which a statement "
-            "committed writes. Open a statement to see its plan."
+            "committed writes. Open a statement to see its whole text and its plan."
         )
         title = f"Statements of all nodes ({len(ordered):,})"
         links = query.sort_links(_ORDERS)
@@ -180,8 +181,11 @@ class StatementPages:
 
 
 def _with_plan(key: StatementKey, plan: tuple[NodeId, str] | None) -> Html:
-    text = tag("code", key.text)
-    if plan is None:
+    is_long = len(key.text) > _UNFOLDED_CHARACTERS_MAX or key.text.count("\n") > 1
+    text = tag("code", key.text, class_="folded" if is_long else None)
+    if plan is None and not is_long:
         return tag("div", text, class_="unplanned")
     summary = tag("summary", text, id=f"plan-{sha256(repr(key).encode()).hexdigest()[:12]}")
+    if plan is None:
+        return tag("details", summary)
     return tag("details", summary, tag("pre", plan[1]), tag("small", f"The latest plan on node {plan[0]}"))
