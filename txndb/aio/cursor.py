@@ -63,10 +63,11 @@ class Cursor(Results[CursorConnection]):
         return self
 
     async def __anext__(self) -> Row:
-        rows = self._many(1)
-        if not rows:
+        position = self._at
+        row = self._one()
+        if self._at == position:
             raise StopAsyncIteration
-        return rows[0]
+        return row  # type: ignore[return-value]
 
     async def __aenter__(self) -> Self:
         self._open()

@@ -11,8 +11,11 @@ import datetime
 import ipaddress
 import json
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from decimal import Decimal
+from functools import reduce
+from operator import iadd
 from typing import Any, Final
 from uuid import UUID
 
@@ -172,6 +175,53 @@ _ELEMENT_OF: Final = {array: oid for oid, array in ARRAY_OF.items()}
 def loader(type_oid: int) -> Load:
     """Return the function that converts a built-in type's text to a Python value. Unknown types are loaded as str."""
     return _LOADERS.get(type_oid, bytes.decode)
+
+
+_STR_PARSERS: Final[dict[int, Callable[[str], Any]]] = {
+    id(_load_date): datetime.date.fromisoformat,
+    id(_load_timestamp): datetime.datetime.fromisoformat,
+    id(_LOADERS[1700]): Decimal,
+}
+"""The built-in functions that some loaders wrap. The keys are ids, because a program's loader may not be hashable."""
+_JOINED_TEXT_BYTES_MAX: Final = 32
+"""Texts of about this length are decoded faster together than one by one."""
+_BY_COLUMNS_ROWS_MIN: Final = 4
+_BATCH_ROWS: Final = 1024
+"""Transposing this many rows at once stays within the processor's cache."""
+
+
+def load_row(loaders: Sequence[Load], row: list[bytes | None]) -> tuple[Any, ...]:
+    """Convert one row, with a loader for each column."""
+    return tuple([None if raw is None else load(raw) for load, raw in zip(loaders, row, strict=True)])
+
+
+def load_rows(loaders: Sequence[Load], rows: list[list[bytes | None]]) -> list[tuple[Any, ...]]:
+    """Convert rows, with a loader for each column. Most are converted by columns, for which the loops run in C."""
+    if len(rows) < _BY_COLUMNS_ROWS_MIN or not loaders:
+        return [load_row(loaders, row) for row in rows]
+    loaded: list[tuple[Any, ...]] = []
+    width = len(loaders)
+    for start in range(0, len(rows), _BATCH_ROWS):
+        batch = rows[start : start + _BATCH_ROWS]
+        values: list[bytes | None] = reduce(iadd, batch, [])
+        if len(values) != len(batch) * width:
+            raise ValueError("the rows do not have a value for each column")
+        columns = [_load_column(load, values[at::width]) for at, load in enumerate(loaders)]
+        loaded += zip(*columns, strict=True)
+    return loaded
+
+
+def _load_column(load: Load, column: list[Any]) -> Iterable[Any]:
+    if not all(column):
+        return [None if raw is None else load(raw) for raw in column]
+    if load is bytes.decode and len(column[0]) <= _JOINED_TEXT_BYTES_MAX:
+        texts = b"\0".join(column).decode().split("\0")
+        if len(texts) == len(column):  # Only a binary cursor's values can contain a zero.
+            return texts
+    if parse := _STR_PARSERS.get(id(load)):
+        with suppress(ValueError):  # The loader raises the proper error.
+            return list(map(parse, map(bytes.decode, column)))
+    return map(load, column)
 
 
 def precision_and_scale(typmod: int) -> tuple[int, int]:

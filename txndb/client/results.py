@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError
 from txndb.client.handover import HandedRows
-from txndb.client.loading import Loaders, precision_and_scale
+from txndb.client.loading import Loaders, load_row, load_rows, precision_and_scale
 from txndb.client.rows import ResultHeader, RowFactory, RowFormat, RowMaker, row_format_of
 from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
@@ -196,17 +197,14 @@ class Results(Generic[C]):
         self._at += len(rows)
         return rows
 
-    def _load(self, row: list[bytes | None]) -> Row:
-        return tuple(
-            [None if raw is None else load(raw) for load, raw in zip(self._loaders, row, strict=True)]
-        )
-
     def _one(self) -> Row | None:
-        rows = self._many(1)
-        return rows[0] if rows else None
+        if self._row_format is not None:
+            return next(iter(self._many(1)), None)
+        rows = self._take(1)
+        return load_row(self._loaders, rows[0]) if rows else None
 
     def _many(self, size: int | None) -> list[Row]:
-        rows = [self._load(row) for row in self._take(self.arraysize if size is None else size)]
+        rows = load_rows(self._loaders, self._take(self.arraysize if size is None else size))
         if self._row_format is None:
             return rows
         if self._make_row is None:
@@ -233,6 +231,7 @@ class Results(Generic[C]):
         return dataframes.data_frame(self._must_have_rows(), self._take, self._open().loaders)
 
 
+@lru_cache(maxsize=1024)
 def _describe(column: Column) -> ColumnDescription:
     size: int | None = column.type_len if column.type_len >= 0 else None
     precision = scale = None

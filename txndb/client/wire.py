@@ -103,7 +103,7 @@ class Wire:
         self._transport = Transport(sock, tunnel)
         self._dial = dial
         self._local = local
-        self._parser = backend.BackendParser()
+        self._parser = backend.BackendParser(joins_rows=True)
         self._pending: deque[ServerMessage] = deque()
         self.parameters: dict[str, str] = {}
         self.stored_password = ""
@@ -552,7 +552,9 @@ class _ResultReader:
         while True:
             while pending:
                 message = pending.popleft()
-                if type(message) is backend.DataRow:
+                if type(message) is backend.DataRows:
+                    self._answer.rows += message.rows
+                elif type(message) is backend.DataRow:
                     self._answer.rows.append(message.values)
                 elif self.take(message):
                     return

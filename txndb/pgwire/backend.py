@@ -14,6 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final
@@ -252,6 +253,12 @@ class DataRow(msgspec.Struct, frozen=True):
     values: list[bytes | None]
 
 
+class DataRows(msgspec.Struct, frozen=True):
+    """The values of consecutive DataRow messages, from a parser with `joins_rows`."""
+
+    rows: list[list[bytes | None]]
+
+
 class ErrorResponse(msgspec.Struct, frozen=True):
     """An error from the server. `fields` is keyed by the one-letter field codes, such as "C" for the SQLSTATE."""
 
@@ -322,6 +329,7 @@ BackendMessage = (
     | CopyData
     | CopyDone
     | DataRow
+    | DataRows
     | ErrorResponse
     | NoticeResponse
     | NotificationResponse
@@ -362,6 +370,44 @@ def _data_row(data: bytes, at: int, stop: int) -> BackendMessage:
     values, at = read_values(data, at, stop)
     must_end(at, stop)
     return DataRow(values)
+
+
+_DATA_ROW: Final = ord("D")
+_unpack_row_start: Final = struct.Struct("!BIHi").unpack_from
+"""Reads a DataRow's type, length and number of values, and the size of its first value."""
+
+
+def _data_rows(data: bytes, start: int, length_max: int) -> tuple[BackendMessage, int]:
+    """The `RunDecoder` of rows, in which a client spends most of its time. It leaves errors to `_data_row`."""
+    rows: list[list[bytes | None]] = []
+    end = len(data)
+    try:
+        while True:
+            kind, length, count, size = _unpack_row_start(data, start)
+            if kind != _DATA_ROW or length > length_max or not count:
+                return DataRows(rows), start
+            at = start + 11
+            values: list[bytes | None] = []
+            while True:
+                if size >= 0:
+                    stop = at + size
+                    values.append(data[at:stop])
+                elif size == -1:
+                    stop = at
+                    values.append(None)
+                else:
+                    return DataRows(rows), start
+                count -= 1
+                if not count:
+                    break
+                (size,) = unpack_i32(data, stop)
+                at = stop + 4
+            if stop - start != length + 1 or stop > end:
+                return DataRows(rows), start
+            rows.append(values)
+            start = stop
+    except struct.error:  # The data ends within a row.
+        return DataRows(rows), start
 
 
 def _fields(data: bytes, at: int, stop: int) -> dict[str, str]:
@@ -496,8 +542,10 @@ class BackendParser:
 
     __slots__ = ("_framer",)
 
-    def __init__(self) -> None:
-        self._framer: Framer[BackendMessage] = Framer(_DECODERS, _LENGTH_LIMITS)
+    def __init__(self, *, joins_rows: bool = False) -> None:
+        self._framer: Framer[BackendMessage] = Framer(
+            _DECODERS, _LENGTH_LIMITS, {_DATA_ROW: _data_rows} if joins_rows else None
+        )
 
     def limit_messages(self, message_bytes: int) -> None:
         """From now on, drop each longer message as it arrives, and return a non-fatal `Malformed` in its place."""

@@ -46,6 +46,10 @@ DROP_BYTES_MAX: Final = 0x3FFFFFFF
 M = TypeVar("M")
 Decoder = Callable[[bytes, int, int], M]
 """A decoder parses the body data[start:stop]. It raises ValueError, IndexError or struct.error if that is malformed."""
+RunDecoder = Callable[[bytes, int, int], tuple[M, int]]
+"""A run decoder takes the data, the offset of a message and the length limit. It decodes consecutive messages of one
+type into one value while they are complete and valid, and also returns the offset after the last.
+"""
 
 
 class Malformed(msgspec.Struct, frozen=True):
@@ -156,11 +160,18 @@ class Framer(Generic[M]):
         "_dropping",
         "_length_limits",
         "_need",
+        "_run_decoders",
         "_utf8_decoders",
         "joined_kind",
     )
 
-    def __init__(self, decoders: dict[int, Decoder[M]], length_limits: dict[int, int]) -> None:
+    def __init__(
+        self,
+        decoders: dict[int, Decoder[M]],
+        length_limits: dict[int, int],
+        run_decoders: dict[int, RunDecoder[M]] | None = None,
+    ) -> None:
+        self._run_decoders = run_decoders or {}
         self._decoders = decoders
         self._length_limits = length_limits
         self._buffer = bytearray()
@@ -241,6 +252,12 @@ class Framer(Generic[M]):
             if stop > end:
                 self._need = 1 + length
                 break
+            if kind in self._run_decoders:
+                run, run_stop = self._run_decoders[kind](data, at, length_limits[kind])
+                if run_stop > at:
+                    out.append(run)
+                    at = run_stop
+                    continue
             try:
                 if kind == self.joined_kind:
                     body, stop = _joined_bodies(data, at, length_limits[kind])
