@@ -55,6 +55,7 @@ DETAILS = {
     "scale of tpcc": "scale_tpcc.py",
     "sharding": "sharding.py",
     "catalog": "catalog.py",
+    "driver": "driver.py",
     "tls": "tls.py 5",
     "costs": "costs.py",
 }

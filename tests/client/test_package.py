@@ -7,6 +7,8 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
+import pytest
+
 import txndb
 import txndb.client as driver
 
@@ -45,3 +47,16 @@ def test_readme_python_example_transfers_money_between_two_accounts() -> None:
         assert cursor.fetchall() == [(90,), (10,)]
     finally:
         connection.close()
+
+
+@pytest.mark.parametrize("setup", ["pass", "gc.disable()", "gc.freeze()"])
+def test_embedded_database_keeps_the_collectors_state_and_imports_no_server(setup: str) -> None:
+    program = f"""
+import gc, sys, txndb
+{setup}
+before = gc.isenabled(), gc.get_freeze_count() > 0
+txndb.connect().close()
+assert before == (gc.isenabled(), gc.get_freeze_count() > 0)
+assert "txndb.server.main" not in sys.modules and "numpy" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=60, check=True)

@@ -6,13 +6,14 @@ connection from `Connection.clone` also shares the original's node. A forked chi
 
 from __future__ import annotations
 
+import importlib
 import socket
 import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Final, Protocol
 
 from txndb.client.errors import InterfaceError, from_node, lost
@@ -24,8 +25,23 @@ from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform
+from txndb.host.collector import collector_paused
 
 RELEASE_WAIT_S: Final = 5.0
+_NODE_MODULES: Final = (
+    "txndb.sql.types",
+    "txndb.sql.functions.registry",
+    "txndb.sql.parse",
+    "txndb.sql.catalog.snapshot",
+    "txndb.sql.session.shared.services",
+    "txndb.sql.session.session",
+    "txndb.sql.startup",
+    "txndb.cluster.sqlnode",
+    "txndb.cluster.node",
+    "txndb.server.embedded",
+    "txndb.server.pg.listener",
+)
+"""The lower layers come first. In deeply nested imports, CPython maps and unmaps stack memory thousands of times."""
 
 
 class EmbeddedNode(Protocol):
@@ -35,12 +51,21 @@ class EmbeddedNode(Protocol):
     def close(self) -> None: ...
 
 
+@cache
+def _import_node() -> None:
+    """Import the modules of a node. Garbage collections would add a sixth to the time that this takes."""
+    with collector_paused():
+        for name in _NODE_MODULES:
+            importlib.import_module(name)
+
+
 class _SharedNode:
     """One embedded node and how many dialers use it."""
 
     def __init__(self, target: Target) -> None:
         try:
             platform.check_nodes_can_run()
+            _import_node()
             from txndb.server.embedded import open_embedded
 
             mode = dict(target.settings).get("txndb.compatibility", "")

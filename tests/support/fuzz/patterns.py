@@ -35,13 +35,16 @@ class Use(NamedTuple):
 
 def all_uses(example_locals: dict[str, Any]) -> Iterator[Use]:
     root = Path(txndb.__file__).parent
-    sources = {path: path.read_text() for path in sorted(root.rglob("*.py"))}
+    sources = {
+        path: path.read_text().replace("= LazyPattern(", "= re.compile(")
+        for path in sorted(root.rglob("*.py"))
+    }
     everything = "".join(sources.values())
     for path, source in sources.items():
-        if "import re\n" not in source and "import regex\n" not in source:
+        if not re.search(r"import (re|regex|LazyPattern)\n", source):
             continue
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        variables = example_locals | vars(importlib.import_module(f"txndb.{module}"))
+        variables = {"re": re} | example_locals | vars(importlib.import_module(f"txndb.{module}"))
         for owner, name, call in _calls(source):
             methods = [call.func.attr]
             if methods == ["compile"]:

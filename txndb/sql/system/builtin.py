@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import chain, count
 from pathlib import Path
 from typing import Final
@@ -376,11 +376,22 @@ class Builtins:
     """The numbered list of all built-in functions, and the rows of pg_proc, pg_aggregate and pg_type that need it."""
 
     def __init__(self, more: Iterable[Function] = ()) -> None:
-        self.functions = number_functions(more)
-        self.by_oid = {f.oid: f for f in self.functions}
-        self.by_name: dict[str, list[Function]] = {}
+        self._more = tuple(more)
+
+    @cached_property
+    def functions(self) -> tuple[Function, ...]:
+        return number_functions(self._more)
+
+    @cached_property
+    def by_oid(self) -> dict[int, Function]:
+        return {function.oid: function for function in self.functions}
+
+    @cached_property
+    def by_name(self) -> dict[str, list[Function]]:
+        overloads: dict[str, list[Function]] = {}
         for function in sorted(self.functions, key=lambda one: one.listed_since):
-            self.by_name.setdefault(function.name, []).append(function)
+            overloads.setdefault(function.name, []).append(function)
+        return overloads
 
     def oid_by_name(self, name: str) -> int:
         """The oid of the first function of that name, 0 for none."""

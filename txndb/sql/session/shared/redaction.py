@@ -8,36 +8,37 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from txndb.text.lazy_pattern import LazyPattern
 from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
 
 _NUMBER: Final = r"0[xXoObB][0-9a-fA-F_]++|[0-9][0-9._]*+(?:[eE][-+]?[0-9_]++)?"
-_PIECE: Final = re.compile(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
+_PIECE: Final = LazyPattern(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
 _HIDDEN: Final = frozenset(("string", "number", "comment", "unclosed"))
-_ROLE_STATEMENT: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
-_MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
-_BACKUP_SECRET: Final = re.compile(
+_ROLE_STATEMENT: Final = LazyPattern(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
+_MISQUOTED: Final = LazyPattern(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
+_BACKUP_SECRET: Final = LazyPattern(
     r'(\bencryption_(?:key|passphrase)\b"?)(?! ?= ?\?(?:[ ,;]|\Z)).+', re.IGNORECASE
 )
-_BACKUP_STATEMENT: Final = re.compile(
+_BACKUP_STATEMENT: Final = LazyPattern(
     r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
-_SUBSCRIPTION_STATEMENT: Final = re.compile(r"\b(?:create|alter)[ ?]+subscription\b", re.IGNORECASE)
-_MISQUOTED_CONNECTION: Final = re.compile(
+_SUBSCRIPTION_STATEMENT: Final = LazyPattern(r"\b(?:create|alter)[ ?]+subscription\b", re.IGNORECASE)
+_MISQUOTED_CONNECTION: Final = LazyPattern(
     r"(\bconnection\b)(?! ?\? ?(?:publication\b|;?\Z)).+", re.IGNORECASE
 )
-_PLAIN_QUERY: Final = re.compile(
+_PLAIN_QUERY: Final = LazyPattern(
     r'(?=select|insert|update|delete)(?>[\s(),.*=<>+:]++|(?!create\b|alter\b)[a-z_]\w*+|"\w++"|\$[0-9]++)*+;?',
     re.IGNORECASE | re.ASCII,
 )
 """A query or DML statement that has no constant or comment, as most have after normalization."""
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
-_PARAMETER: Final = re.compile(r"(?<![\w$])\$[0-9]+")
+_PARAMETER: Final = LazyPattern(r"(?<![\w$])\$[0-9]+")
 _ITEM: Final = r" ?-?\$[0-9]++(?:::\w++)? ?"
-_LIST: Final = re.compile(rf"(\bIN ?\(|\bARRAY ?\[){_ITEM}(?:,{_ITEM})*+(?=[])]|,? ?\$?…)", re.IGNORECASE)
+_LIST: Final = LazyPattern(rf"(\bIN ?\(|\bARRAY ?\[){_ITEM}(?:,{_ITEM})*+(?=[])]|,? ?\$?…)", re.IGNORECASE)
 _ROW: Final = r"\((?:[^()]++|\([^()]*+\))*+\)"
-_ROWS: Final = re.compile(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…))?", re.IGNORECASE)
-_LONG_LIST: Final = re.compile(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
+_ROWS: Final = LazyPattern(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…))?", re.IGNORECASE)
+_LONG_LIST: Final = LazyPattern(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
 
 
 def _fingerprint_piece(piece: Piece) -> str:
@@ -51,7 +52,7 @@ def _printable(line: str) -> str:
 
 
 def _mask_constants(text: str) -> str:
-    pieces = ("?" if piece.kind in _HIDDEN else piece.text for piece in find_pieces(_PIECE, text))
+    pieces = ("?" if piece.kind in _HIDDEN else piece.text for piece in find_pieces(_PIECE.compiled, text))
     return " ".join("".join(pieces).split())
 
 
@@ -91,7 +92,7 @@ def fingerprint(text: str) -> str:
             or (_BACKUP_STATEMENT.search(logged) and _BACKUP_SECRET.search(logged))
         ):
             return logged
-        masked = "".join(map(_fingerprint_piece, find_pieces(_PIECE, text)))
+        masked = "".join(map(_fingerprint_piece, find_pieces(_PIECE.compiled, text)))
     line = " ".join(masked.split()).rstrip("; ")
     line = _ROWS.sub(rf"\1 {_FOLDED}", _LIST.sub(rf"\1$0 {_FOLDED}", line))
     numbers: dict[object, int] = {}

@@ -17,12 +17,13 @@ from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, su
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation
+from txndb.text.lazy_pattern import LazyPattern
 
 Node = tuple[Any, ...]
 
 PATH_CHARACTERS_MAX: Final = 8 * 1024 * 1024
 _DIGITS: Final = notation.DIGITS
-_TOKEN: Final = re.compile(
+_TOKEN: Final = LazyPattern(
     rf"""\s*(?:
     (?P<string>"(?>[^"\\]++|\\.)*+")
     |(?P<number>(?>(?!0[xXoObB]_)(?:{notation.OTHER_BASE})
@@ -41,7 +42,7 @@ _METHODS: Final = (
     *("type", "size", "double", "ceiling", "floor", "abs", "keyvalue"),
     *("bigint", "boolean", "decimal", "integer", "number", "string", *DATETIME_METHODS),
 )
-_DATETIME_CALL: Final = re.compile(rf"\.(?:{'|'.join(DATETIME_METHODS)})\(")
+_DATETIME_CALL: Final = LazyPattern(rf"\.(?:{'|'.join(DATETIME_METHODS)})\(")
 _LITERALS: Final = {"true": True, "false": False, "null": None}
 
 
@@ -316,7 +317,7 @@ def _is_number(node: Node) -> bool:
     return node[0] == "value" and isinstance(node[1], Decimal)
 
 
-_ESCAPE: Final = re.compile(
+_ESCAPE: Final = LazyPattern(
     r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|u\{([0-9a-fA-F]{1,6})\}|(.))", re.DOTALL
 )
 _CONTROLS: Final = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
@@ -337,7 +338,9 @@ def _escaped(found: re.Match[str]) -> str:
 
 def _unescaped(text: str) -> str:
     try:
-        return substituted(_ESCAPE, _escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
+        return (
+            substituted(_ESCAPE.compiled, _escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
+        )
     except UnicodeDecodeError:
         detail = "Unicode surrogates must come in pairs."
         raise sql_error(
