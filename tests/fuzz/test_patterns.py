@@ -45,6 +45,7 @@ EXEMPT = {
     "sql.types.datetime.interval._ISO_PART": "The length of the text is limited first.",
     "sql.types.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
     "sql.types.search.words._tokens": "The search has a timeout, after which the statement fails.",
+    "text.deferred_pattern.DeferredPattern": "Each of its patterns is checked where it is written.",
 }
 PARTS = 8
 """The inputs of each pattern are divided among this many tests, so that no single test is long."""
@@ -72,6 +73,7 @@ def uses() -> list[Use]:
 @pytest.mark.parametrize("part", range(PARTS))
 def test_every_regular_expression_takes_linear_time(uses, part):
     assert len(uses) > 200
+    assert "sql.parse.lists._LIST" in {use.place for use in uses}, "deferred patterns are not found"
     assert EXEMPT.keys() <= {use.place for use in uses}
     problems = [
         problem for use in uses if use.place not in EXEMPT and (problem := _problem(use, part, PARTS))

@@ -24,7 +24,7 @@ from txndb.text.connection_strings import (
     parse_keyword_string,
     parse_url,
 )
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = TXNDB_PORT
@@ -38,18 +38,20 @@ _HOSTS: Final = rf"{_HOST}(?::\d++)?(?:,{_HOST}(?::\d++)?)*+"
 _DATABASE_AND_QUERY: Final = r"(?:/[^/?]*+)?(?:\?.*+)?$"
 HOST_AND_PORT: Final = re.compile(rf"(?:[^/@]++@)?{_ADDRESS}(?:,{_ADDRESS})*+{_DATABASE_AND_QUERY}")
 """Matches a URL that lacks only its scheme."""
-_HOST_LIST: Final = LazyPattern(rf"(?:[^/@]++@)?(?=[^/?]*:\d){_HOSTS}{_DATABASE_AND_QUERY}")
+_HOST_LIST: Final = DeferredPattern(rf"(?:[^/@]++@)?(?=[^/?]*:\d){_HOSTS}{_DATABASE_AND_QUERY}")
 """Matches a URL that lacks its scheme and some of its ports."""
-_LOGIN_AND_HOST: Final = LazyPattern(
+_LOGIN_AND_HOST: Final = DeferredPattern(
     rf"[^/:]++:(?!\\)(?:[^/]*@|.*@(?={_ADDRESS})){_HOSTS}{_DATABASE_AND_QUERY}", re.DOTALL
 )
 """Matches a URL that has a password and lacks its scheme. If the password contains a slash, a port must follow."""
-_BROKEN_URL: Final = LazyPattern(r"\s*+(?:jdbc:)?(?:txndb|postgres(?:ql)?)(?:\+\w++)?:[/\\]", re.IGNORECASE)
+_BROKEN_URL: Final = DeferredPattern(
+    r"\s*+(?:jdbc:)?(?:txndb|postgres(?:ql)?)(?:\+\w++)?:[/\\]", re.IGNORECASE
+)
 """Matches a URL with a single slash after its scheme, which is also what `pathlib` makes of a correct one."""
-_SCHEME: Final = LazyPattern(r"\s*+(?:jdbc:)?[\w+.-]++:[/\\]++")
-_PARAMETERS: Final = LazyPattern(r"[?;].*", re.DOTALL)
-_SEMICOLON_STRING: Final = LazyPattern(r"[\w ]++=[^;]*+;")
-_SEMICOLON_KEYWORD: Final = LazyPattern(
+_SCHEME: Final = DeferredPattern(r"\s*+(?:jdbc:)?[\w+.-]++:[/\\]++")
+_PARAMETERS: Final = DeferredPattern(r"[?;].*", re.DOTALL)
+_SEMICOLON_STRING: Final = DeferredPattern(r"[\w ]++=[^;]*+;")
+_SEMICOLON_KEYWORD: Final = DeferredPattern(
     r"(?:^|;)\s*+(?:server|host|data source|dsn|database|user(?: ?id|name)?|uid|password|pwd)\s*+=",
     re.IGNORECASE,
 )

@@ -36,12 +36,12 @@ class Use(NamedTuple):
 def all_uses(example_locals: dict[str, Any]) -> Iterator[Use]:
     root = Path(txndb.__file__).parent
     sources = {
-        path: path.read_text().replace("= LazyPattern(", "= re.compile(")
+        path: path.read_text().replace("= DeferredPattern(", "= re.compile(")
         for path in sorted(root.rglob("*.py"))
     }
     everything = "".join(sources.values())
     for path, source in sources.items():
-        if not re.search(r"import (re|regex|LazyPattern)\n", source):
+        if not re.search(r"import (re|regex|DeferredPattern)\n", source):
             continue
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
         variables = {"re": re} | example_locals | vars(importlib.import_module(f"txndb.{module}"))

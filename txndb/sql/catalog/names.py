@@ -56,10 +56,10 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sql.types.textio import text_parser
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
-_PART = LazyPattern(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
-_SIGNATURE = LazyPattern(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
+_PART = DeferredPattern(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
+_SIGNATURE = DeferredPattern(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
 
 INFORMATION_SCHEMA_OID = 13000
 NAME_CHARACTERS_MAX = 16_384

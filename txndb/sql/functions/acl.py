@@ -10,10 +10,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.types.core import ACLITEM, BOOL, array_of
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
-_ITEM: Final = LazyPattern(rf"{_NAME}=((?:[arwdDxtXUCTcm]\*?)*)/{_NAME}")
+_ITEM: Final = DeferredPattern(rf"{_NAME}=((?:[arwdDxtXUCTcm]\*?)*)/{_NAME}")
 
 
 def split_item(item: Datum) -> tuple[str, list[str], str]:

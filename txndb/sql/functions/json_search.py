@@ -17,10 +17,10 @@ from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sql.types.search import words
 from txndb.sql.types.search.configurations import Configuration
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 _STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
-_TOKEN: Final = LazyPattern(
+_TOKEN: Final = DeferredPattern(
     rf"""(?P<key>{_STRING})(?=\s*+:) | (?P<string>{_STRING}) | (?P<numeric>[-0-9][-+.eE0-9]*+)
     | (?P<boolean>true|false) | (?P<space>\s++) | (?P<other>null|.)""",
     re.VERBOSE,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import LINE_COMMENT, SPACE, block_comment_end
 
 TEXT_CHARS_MAX: Final = 256 * 1024
@@ -19,11 +19,11 @@ COMMENTS_MAX: Final = 256
 Removals = tuple[tuple[int, int], ...]
 """For each comment, the position of the space that replaced it, and how many characters shorter the text became."""
 
-_UP_TO_COMMENT: Final = LazyPattern(
+_UP_TO_COMMENT: Final = DeferredPattern(
     rf"""(?>[^-/'"$]++|-(?!-)|/(?!\*)|\$[0-9]|'(?>[^'\\]++|\\[^'])*+'|"[^"]*+")*+(?P<comment>{LINE_COMMENT}|/\*|\Z)"""
 )
 """This fails at a dollar quote and at a backslash before a quote, which need the tokenizer."""
-_ONE_STATEMENT: Final = LazyPattern(
+_ONE_STATEMENT: Final = DeferredPattern(
     rf"{SPACE}*+(?:select|insert|update|delete|merge|values|with|begin|start|commit|rollback|savepoint|release|set)\b"
     rf"""(?>[^;'"]++|'[^']*+'(?!{SPACE}++')|"[^"]*+")*+;?{SPACE}*+""",
     re.IGNORECASE,

@@ -30,7 +30,7 @@ from txndb.primitives.datum import Datum
 from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import BOOL, INT2, INT4, INT8, INTEGER_OIDS, TEXT
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import IN_WORD, SPACE, STRING_PART, WORD, bracketed
 
 TEXT_CHARS_MAX: Final = 1024 * 1024
@@ -49,22 +49,22 @@ _NULL: Final = _KEYWORD_INDEXES["null"]
 
 _QUOTED: Final = r"""'[^']*+'|"[^"]*+\""""
 _COMMA: Final = rf"{SPACE}*+,{SPACE}*+"
-_ROW: Final = LazyPattern(rf"(?=\(){bracketed(4)}")
-_CELL: Final = LazyPattern(rf"""((?>[^,()\[\]'"]++|{_QUOTED}|{bracketed(3)})*+)[,)\]]""")
-_LIST: Final = LazyPattern(
+_ROW: Final = DeferredPattern(rf"(?=\(){bracketed(4)}")
+_CELL: Final = DeferredPattern(rf"""((?>[^,()\[\]'"]++|{_QUOTED}|{bracketed(3)})*+)[,)\]]""")
+_LIST: Final = DeferredPattern(
     rf"{_QUOTED}|\.{SPACE}*+{WORD}"
     rf"|IN{SPACE}*+\({SPACE}*+(?P<items>(?P<item>\x00(?:::\w++)?)(?>{_COMMA}(?P=item))++){SPACE}*+\)"
     rf"|VALUES{SPACE}*+(?P<rows>{_ROW.pattern}(?>{_COMMA}{_ROW.pattern})++)(?!{_COMMA})",
     re.IGNORECASE,
 )
-_MANY_ITEMS: Final = LazyPattern(rf"\(\s*+(?>\$[\w:]++{_COMMA}){{{UNPADDED_ITEMS_MAX}}}")
-_IN_KEYWORD: Final = LazyPattern(r"in\s*+\(")
-_NEXT_ROW: Final = LazyPattern(rf"\){_COMMA}\(")
-_PARAMETER: Final = LazyPattern(rf"\$(?<!{IN_WORD}\$)([0-9]++)")
-_QUOTES: Final = LazyPattern(_QUOTED)
-_IN_WORD: Final = LazyPattern(IN_WORD)
-_NOT_SCALAR: Final = LazyPattern(rf"\b(?:select|values|table)\b|\.{SPACE}*+\*|\]\Z", re.IGNORECASE)
-_TOKEN: Final = LazyPattern(rf"{STRING_PART}|\w+|(?s:.)")
+_MANY_ITEMS: Final = DeferredPattern(rf"\(\s*+(?>\$[\w:]++{_COMMA}){{{UNPADDED_ITEMS_MAX}}}")
+_IN_KEYWORD: Final = DeferredPattern(r"in\s*+\(")
+_NEXT_ROW: Final = DeferredPattern(rf"\){_COMMA}\(")
+_PARAMETER: Final = DeferredPattern(rf"\$(?<!{IN_WORD}\$)([0-9]++)")
+_QUOTES: Final = DeferredPattern(_QUOTED)
+_IN_WORD: Final = DeferredPattern(IN_WORD)
+_NOT_SCALAR: Final = DeferredPattern(rf"\b(?:select|values|table)\b|\.{SPACE}*+\*|\]\Z", re.IGNORECASE)
+_TOKEN: Final = DeferredPattern(rf"{STRING_PART}|\w+|(?s:.)")
 
 
 class RowList(NamedTuple):

@@ -17,7 +17,7 @@ from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.precedence import number
 from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import (
     CONTINUATION,
     IN_WORD,
@@ -58,7 +58,7 @@ _NO_LITERAL: Final = (
     rf"""{_PLAIN}(?>(?:"[^"{_MARKS}]*+"\.?+(?![0-9])|\.(?![0-9])|-(?!-)|/(?!\*)|[0-9$](?<={IN_WORD}.){IN_WORD}*+)"""
     rf"{_PLAIN})*+"
 )
-_NEXT: Final = LazyPattern(
+_NEXT: Final = DeferredPattern(
     rf"""({_NO_LITERAL})
     (?: ([0-9]{{1,9}}+){_AFTER_NUMBER}                                        # 2 small integer
       | (?<!{IN_WORD})(?<![uU]&)({STRING_PART}){_AFTER_STRING}                # 3 string
@@ -74,7 +74,7 @@ _NEXT: Final = LazyPattern(
 It does not match at a parameter, at an unusual kind of string, or at a literal that touches a word, with which a
 parameter in its place would merge.
 """
-_MORE_INTEGERS: Final = LazyPattern(
+_MORE_INTEGERS: Final = DeferredPattern(
     rf"(, ?+)[0-9]{{1,9}}+(?>\1[0-9]{{1,9}}+(?=[,)])){{3,{limits.STATEMENT_TURN_STEPS}}}+"
 )
 """The items that follow in a list of integers. Reading them in bulk takes half the time."""
@@ -172,8 +172,8 @@ _ITEM: Final = (
     rf"(?>::{WORD}(?>{bracketed(1)})?+)*+{SPACE}*+)"
 )
 """An item of a list that is too simple to end one clause and begin another: a constant, a call or a row, with casts."""
-_REPEATED_ITEM: Final = LazyPattern(rf"(?P<item>{_ITEM},)(?P=item)*+")
-_INNER_ITEMS: Final = LazyPattern(rf"{QUOTED_IDENTIFIER}|,(?P<items>(?>{_REPEATED_ITEM.pattern})++)")
+_REPEATED_ITEM: Final = DeferredPattern(rf"(?P<item>{_ITEM},)(?P=item)*+")
+_INNER_ITEMS: Final = DeferredPattern(rf"{QUOTED_IDENTIFIER}|,(?P<items>(?>{_REPEATED_ITEM.pattern})++)")
 
 
 def count_marks(shape: str) -> int:

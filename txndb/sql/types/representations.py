@@ -31,7 +31,7 @@ from txndb.sql.types.numeric.floats import format_float, format_float4, to_singl
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.whitespace import as_keyword
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 Parser = Callable[[str, EvalContext], Datum]
 Formatter = Callable[[Datum], str]
@@ -80,16 +80,16 @@ class Representation(NamedTuple):
 
 
 # The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.
-_INTEGER: Final = LazyPattern(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII)
-_FLOAT: Final = LazyPattern(
+_INTEGER: Final = DeferredPattern(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII)
+_FLOAT: Final = DeferredPattern(
     r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
 )
-_FLOAT_SPECIAL: Final = LazyPattern(r"[+-]?(nan|inf|infinity)")
-_LARGE_OCTAL: Final = LazyPattern(r"\s*+[+-]?0++[1-3]?[0-7]{10}\s*+", re.ASCII)
+_FLOAT_SPECIAL: Final = DeferredPattern(r"[+-]?(nan|inf|infinity)")
+_LARGE_OCTAL: Final = DeferredPattern(r"\s*+[+-]?0++[1-3]?[0-7]{10}\s*+", re.ASCII)
 """PostgreSQL 18 accepts such an oid, although its digits are out of range as a decimal number."""
 _FLOAT4_MAX: Final = 3.4028235677973366e38
 _FLOAT4_TINY: Final = 2.0**-150
-_UUID: Final = LazyPattern(
+_UUID: Final = DeferredPattern(
     r"\{?([0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4})\}?\Z",
     re.ASCII | re.IGNORECASE,
 )

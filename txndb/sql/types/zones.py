@@ -24,7 +24,7 @@ from zoneinfo import ZoneInfo, available_timezones
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 _EPOCH: Final = datetime(2000, 1, 1)
 _EPOCH_UTC: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # noqa: UP017
@@ -33,7 +33,7 @@ _DATETIME_MIN_US: Final = (datetime(1, 1, 3) - _EPOCH) // timedelta(microseconds
 _DATETIME_MAX_US: Final = (datetime(9999, 12, 29) - _EPOCH) // timedelta(microseconds=1)
 
 
-_ABBREVIATION: Final = LazyPattern(r"<([^>]*)>|([A-Za-z]+)")
+_ABBREVIATION: Final = DeferredPattern(r"<([^>]*)>|([A-Za-z]+)")
 """Matches the abbreviation in a zone that is written with its offset: UTC+3, <+03>-3."""
 
 
@@ -157,10 +157,12 @@ _NAME_CHARACTERS_MAX: Final = 255
 """The length limit of a zone name, as in PostgreSQL. It matters because `ZoneInfo` parses a POSIX rule in quadratic
 time.
 """
-_WITH_SUMMER: Final = LazyPattern(
+_WITH_SUMMER: Final = DeferredPattern(
     r"[A-Z]{3,}[+-]?[0-9:]+[A-Z]{3,}[+-]?[0-9:]*(,[MJ0-9./:+-]+,[MJ0-9./:+-]+)?"
 )
-_POSIX: Final = LazyPattern(r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})(?::(\d\d))?(?::(\d\d))?\Z")
+_POSIX: Final = DeferredPattern(
+    r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})(?::(\d\d))?(?::(\d\d))?\Z"
+)
 
 
 @lru_cache(maxsize=256)

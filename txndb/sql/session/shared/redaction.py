@@ -8,37 +8,39 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
 
 _NUMBER: Final = r"0[xXoObB][0-9a-fA-F_]++|[0-9][0-9._]*+(?:[eE][-+]?[0-9_]++)?"
-_PIECE: Final = LazyPattern(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
+_PIECE: Final = DeferredPattern(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
 _HIDDEN: Final = frozenset(("string", "number", "comment", "unclosed"))
-_ROLE_STATEMENT: Final = LazyPattern(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
-_MISQUOTED: Final = LazyPattern(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
-_BACKUP_SECRET: Final = LazyPattern(
+_ROLE_STATEMENT: Final = DeferredPattern(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
+_MISQUOTED: Final = DeferredPattern(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
+_BACKUP_SECRET: Final = DeferredPattern(
     r'(\bencryption_(?:key|passphrase)\b"?)(?! ?= ?\?(?:[ ,;]|\Z)).+', re.IGNORECASE
 )
-_BACKUP_STATEMENT: Final = LazyPattern(
+_BACKUP_STATEMENT: Final = DeferredPattern(
     r"(?:^|;)[ ?]*(?:backup|restore|show[ ?]+backups|create[ ?]+schedule)\b", re.IGNORECASE
 )
-_SUBSCRIPTION_STATEMENT: Final = LazyPattern(r"\b(?:create|alter)[ ?]+subscription\b", re.IGNORECASE)
-_MISQUOTED_CONNECTION: Final = LazyPattern(
+_SUBSCRIPTION_STATEMENT: Final = DeferredPattern(r"\b(?:create|alter)[ ?]+subscription\b", re.IGNORECASE)
+_MISQUOTED_CONNECTION: Final = DeferredPattern(
     r"(\bconnection\b)(?! ?\? ?(?:publication\b|;?\Z)).+", re.IGNORECASE
 )
-_PLAIN_QUERY: Final = LazyPattern(
+_PLAIN_QUERY: Final = DeferredPattern(
     r'(?=select|insert|update|delete)(?>[\s(),.*=<>+:]++|(?!create\b|alter\b)[a-z_]\w*+|"\w++"|\$[0-9]++)*+;?',
     re.IGNORECASE | re.ASCII,
 )
 """A query or DML statement that has no constant or comment, as most have after normalization."""
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
-_PARAMETER: Final = LazyPattern(r"(?<![\w$])\$[0-9]+")
+_PARAMETER: Final = DeferredPattern(r"(?<![\w$])\$[0-9]+")
 _ITEM: Final = r" ?-?\$[0-9]++(?:::\w++)? ?"
-_LIST: Final = LazyPattern(rf"(\bIN ?\(|\bARRAY ?\[){_ITEM}(?:,{_ITEM})*+(?=[])]|,? ?\$?…)", re.IGNORECASE)
+_LIST: Final = DeferredPattern(
+    rf"(\bIN ?\(|\bARRAY ?\[){_ITEM}(?:,{_ITEM})*+(?=[])]|,? ?\$?…)", re.IGNORECASE
+)
 _ROW: Final = r"\((?:[^()]++|\([^()]*+\))*+\)"
-_ROWS: Final = LazyPattern(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…))?", re.IGNORECASE)
-_LONG_LIST: Final = LazyPattern(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
+_ROWS: Final = DeferredPattern(rf"(\bVALUES ?{_ROW})(?: ?, ?{_ROW})++(?:[^)]*+(?<=…))?", re.IGNORECASE)
+_LONG_LIST: Final = DeferredPattern(r"([(\[]\s*+\$?[0-9]++)(?:\s*+,\s*+\$?[0-9]++){50,}+")
 
 
 def _fingerprint_piece(piece: Piece) -> str:

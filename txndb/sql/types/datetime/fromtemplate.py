@@ -13,7 +13,7 @@ from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SE
 from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
 from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
 from txndb.sql.types.zones import UTC, Zone, own_abbreviations, zone_in
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 _NUMBERS: Final = {
     **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},
@@ -47,13 +47,13 @@ _WORDS: Final = {
 
 The field is set to the 1-based position of the word that matched, so "March" gives 3.
 """
-_GREGORIAN: Final = LazyPattern(r"Y.*|MM|MON.*|RM|D+|W+")
-_INTEGER: Final = LazyPattern(r"\s*[+-]?[0-9]+", re.ASCII)
-_THOUSANDS: Final = LazyPattern(r"[0-9]+,[0-9]{3}")
-_OFFSET: Final = LazyPattern(r"([+ -]?)([0-9]{1,9})(?::([0-9]{1,9}))?")
-_LETTERS: Final = LazyPattern(r"[A-Za-z]{1,10}")
-_BLANKS: Final = LazyPattern(r"\s*", re.ASCII)
-_SEPARATOR: Final = LazyPattern(r"[\s!-/:-@\[-`{-~]", re.ASCII)
+_GREGORIAN: Final = DeferredPattern(r"Y.*|MM|MON.*|RM|D+|W+")
+_INTEGER: Final = DeferredPattern(r"\s*[+-]?[0-9]+", re.ASCII)
+_THOUSANDS: Final = DeferredPattern(r"[0-9]+,[0-9]{3}")
+_OFFSET: Final = DeferredPattern(r"([+ -]?)([0-9]{1,9})(?::([0-9]{1,9}))?")
+_LETTERS: Final = DeferredPattern(r"[A-Za-z]{1,10}")
+_BLANKS: Final = DeferredPattern(r"\s*", re.ASCII)
+_SEPARATOR: Final = DeferredPattern(r"[\s!-/:-@\[-`{-~]", re.ASCII)
 
 
 def _refuse(message: str, detail: str = "") -> NoReturn:

@@ -16,7 +16,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import UTC, Zone, find_zone, own_abbreviations
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
@@ -25,10 +25,10 @@ RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
 """
 _SPECIAL: Final = frozenset((*RELATIVE_DAYS, "now", "epoch", "infinity", "-infinity"))
 _MONTHS: Final = {"sept": 9} | {n.lower()[:cut]: at for at, n in enumerate(MONTH_NAMES, 1) for cut in (3, 9)}
-_NOISE: Final = LazyPattern(
+_NOISE: Final = DeferredPattern(
     r"at|on|sun(day)?|mon(day)?|tue(s|sday)?|wed(s|nesday)?|thu(r|rs|rsday)?|fri(day)?|sat(urday)?"
 )
-_TOKEN: Final = LazyPattern(
+_TOKEN: Final = DeferredPattern(
     rf"""(?P<time>\d+:[\d:.]*)
     |(?P<julian>j\d+(?:\.\d*)?)
     |(?P<clock>t\d{{4}}(?:\d\d)?(?:\.\d*)?(?!\d))
@@ -42,8 +42,8 @@ _TOKEN: Final = LazyPattern(
     """,
     re.VERBOSE | re.ASCII | re.IGNORECASE,
 )
-_TIME: Final = LazyPattern(r"(\d+):(\d*)(?::(\d*))?(\.\d*)?")
-_OFFSET: Final = LazyPattern(r"([+-])\s*(\d{1,9})(?::(\d{0,9})(?::(\d{0,9}))?)?", re.ASCII)
+_TIME: Final = DeferredPattern(r"(\d+):(\d*)(?::(\d*))?(\.\d*)?")
+_OFFSET: Final = DeferredPattern(r"([+-])\s*(\d{1,9})(?::(\d{0,9})(?::(\d{0,9}))?)?", re.ASCII)
 _FIRST: Final = {"YMD": "year", "DMY": "day", "MDY": "month"}
 _NEXT: Final = {"y": "month", "m": "day", "ym": "day", "d": "month", "md": "year"}
 _CHARACTERS_MAX: Final = 153

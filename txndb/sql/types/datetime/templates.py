@@ -19,7 +19,7 @@ from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
 from txndb.sql.types.datetime.interval import Interval, infinite_sign, split
 from txndb.sql.types.numeric.templates import ordinal
 from txndb.sql.types.zones import Zone
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _FIELDS: Final = """
@@ -28,7 +28,7 @@ IY I B.C. b.c. A.D. a.d. BC bc AD ad MONTH Month month MON Mon mon MM DAY Day da
 Q RM rm TZH TZM TZ tz OF
 """
 _ALTERNATIVES: Final = "|".join(sorted(map(re.escape, _FIELDS.split()), key=len, reverse=True))
-_PIECE: Final = LazyPattern(
+_PIECE: Final = DeferredPattern(
     r'(?P<escaped>\\")|(?P<quoted>"(?>[^"\\]++|\\.)*+"?)|(?P<fm>FM|fm)|(?P<skip>FX|TM)'
     rf"|(?P<field>{_ALTERNATIVES})(?P<suffix>TH|th)?|(?P<other>.)",
     re.DOTALL,
@@ -48,7 +48,7 @@ class Piece(NamedTuple):
     quoted: bool = False
 
 
-_LOWER_FIELDS: Final = LazyPattern(
+_LOWER_FIELDS: Final = DeferredPattern(
     "(hh24|hh12|hh|mi|sssss|ssss|ss|ms|us|ff[1-6]|y,yyy|yyyy|yyy|yy|y|iyyy|iyy|iy|i|mm|ddd|iddd|dd|d|id|ww|w|iw|cc|j|q"
     "|tzh|tzm|of)"
 )
@@ -70,7 +70,7 @@ def _with_upper_fields(template: str) -> str:
     return "".join(out)
 
 
-_SPELLED: Final = LazyPattern(r"month|mon|day|dy|[ap]\.m\.|[ap]m|a\.d\.|b\.c\.|ad|bc|rm|tz|th|fm")
+_SPELLED: Final = DeferredPattern(r"month|mon|day|dy|[ap]\.m\.|[ap]m|a\.d\.|b\.c\.|ad|bc|rm|tz|th|fm")
 
 
 @text_cache(256)

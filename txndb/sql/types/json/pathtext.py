@@ -17,13 +17,13 @@ from txndb.sql.large_values import PART_BYTES, Progress, check_length, pause, su
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals, notation
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
 Node = tuple[Any, ...]
 
 PATH_CHARACTERS_MAX: Final = 8 * 1024 * 1024
 _DIGITS: Final = notation.DIGITS
-_TOKEN: Final = LazyPattern(
+_TOKEN: Final = DeferredPattern(
     rf"""\s*(?:
     (?P<string>"(?>[^"\\]++|\\.)*+")
     |(?P<number>(?>(?!0[xXoObB]_)(?:{notation.OTHER_BASE})
@@ -42,7 +42,7 @@ _METHODS: Final = (
     *("type", "size", "double", "ceiling", "floor", "abs", "keyvalue"),
     *("bigint", "boolean", "decimal", "integer", "number", "string", *DATETIME_METHODS),
 )
-_DATETIME_CALL: Final = LazyPattern(rf"\.(?:{'|'.join(DATETIME_METHODS)})\(")
+_DATETIME_CALL: Final = DeferredPattern(rf"\.(?:{'|'.join(DATETIME_METHODS)})\(")
 _LITERALS: Final = {"true": True, "false": False, "null": None}
 
 
@@ -317,7 +317,7 @@ def _is_number(node: Node) -> bool:
     return node[0] == "value" and isinstance(node[1], Decimal)
 
 
-_ESCAPE: Final = LazyPattern(
+_ESCAPE: Final = DeferredPattern(
     r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|u\{([0-9a-fA-F]{1,6})\}|(.))", re.DOTALL
 )
 _CONTROLS: Final = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))

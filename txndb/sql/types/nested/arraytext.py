@@ -26,13 +26,13 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.quoting import quote_element
 from txndb.sql.types.whitespace import BLANKS
-from txndb.text.lazy_pattern import LazyPattern
+from txndb.text.deferred_pattern import DeferredPattern
 
-_NEEDS_QUOTES: Final = LazyPattern(r'[{}",\\\s]', re.ASCII)
+_NEEDS_QUOTES: Final = DeferredPattern(r'[{}",\\\s]', re.ASCII)
 DIMENSIONS_MAX: Final = 6
-_BOUNDS: Final = LazyPattern(r"\s*((?:\[\s*[+-]?\d+(?::[+-]?\d+)?\s*\]\s*)+)=", re.ASCII)
-_BOUND: Final = LazyPattern(r"([+-]?\d+)(?::([+-]?\d+))?", re.ASCII)
-_TOKEN: Final = LazyPattern(
+_BOUNDS: Final = DeferredPattern(r"\s*((?:\[\s*[+-]?\d+(?::[+-]?\d+)?\s*\]\s*)+)=", re.ASCII)
+_BOUND: Final = DeferredPattern(r"([+-]?\d+)(?::([+-]?\d+))?", re.ASCII)
+_TOKEN: Final = DeferredPattern(
     rf'[ \t\n\r\v\f]*(?:([{{}},])|"((?>[^"\\]++|\\.){ESCAPED_PARTS}|)"'
     rf'|((?>[^{{}},"\\]++|\\.){ESCAPED_PARTS}))[ \t\n\r\v\f]*',
     re.DOTALL,
@@ -189,7 +189,7 @@ def format_vector(value: Sequence[Datum], format_element: Callable[[Datum], str]
     return joined(" ", map(format_element, value))
 
 
-_RECORD_QUOTES: Final = LazyPattern(r'[(),"\\\s]')
+_RECORD_QUOTES: Final = DeferredPattern(r'[(),"\\\s]')
 
 
 def format_record(value: Sequence[Datum]) -> str:

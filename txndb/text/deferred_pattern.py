@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Any
 
 
-class LazyPattern:
+class DeferredPattern:
     """Offers the methods of `re.Pattern`. Each is stored on first use, so later calls go straight to the pattern."""
 
     def __init__(self, pattern: str, flags: int = 0) -> None:
