@@ -2,8 +2,11 @@
 
 import pytest
 
+from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
+from txndb.cluster.machines import TIER
 from txndb.cluster.node import Node
+from txndb.server.siblings import Siblings
 from txndb.sql.session.shared.statement_stats import KINDS_MAX, Statements, for_log
 
 
@@ -45,6 +48,32 @@ def test_node_with_a_full_disk_is_unhealthy(world):
     disk.capacity_bytes -= disk.free_bytes() - 200_000
     world.wait(3)
     assert world.node(1).health.why_not_serving() == "the disk is full"
+
+
+def test_full_disk_is_only_a_warning_while_no_other_node_has_room(world):
+    health = world.node(1).health
+    for number in (1, 2, 3):
+        set_free_space(world, number, 200_000)
+    world.wait(4)
+    assert not health.why_not_serving() and "the disk is full" in health.warnings()[0]
+    set_free_space(world, 3, 1 << 30)
+    world.wait(4)
+    assert health.why_not_serving() == "the disk is full"
+    world.hosts[2].kill()
+    world.wait(6)
+    assert not health.why_not_serving()
+
+
+def test_machine_without_one_of_its_processes_fails_only_if_another_is_complete():
+    world = LeaseWorld(started=6, machines=6, localities=[f"{TIER}={name}" for name in "abcabc"])
+    siblings = Siblings(world.node(1), dict)
+    world.hosts[3].kill()
+    world.hosts[4].kill()
+    world.wait(6)
+    assert siblings.why_not_serving() == "node 4 of this machine does not answer"
+    world.hosts[5].kill()
+    world.wait(6)
+    assert not siblings.why_not_serving() and siblings.warnings()
 
 
 @pytest.mark.parametrize("rebooted", [False, True])

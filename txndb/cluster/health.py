@@ -213,7 +213,7 @@ class Health:
 
     def why_not_serving(self) -> str:
         """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
-        node would do better."""
+        node would do better, and neither does a full disk if no other node has room."""
         if disk_problem := self._node.store.disk.problem():
             return disk_problem
         if self._has_lost_catalog():
@@ -222,12 +222,21 @@ class Health:
             return clock_problem
         if self._collations.has_better_peer():
             return _WARNINGS["collations"]
-        return "" if self._node.store.capacity.has_room else "the disk is full"
+        if not self._node.store.capacity.has_room and self._has_available_peer():
+            return "the disk is full"
+        return ""
+
+    def _has_available_peer(self) -> bool:
+        """Return whether another node answers, has room, trusts its clock and is not stopping."""
+        reports = self._store_pool.reports
+        return any(peer in reports and reports[peer].available for peer in self.present() - {self._node.node})
 
     def warnings(self) -> list[str]:
         """Return the problems that need an operator although the node serves. They name no objects, because the health
         check needs no login."""
         own = [loop_watch.PROBLEM] if self._node.loop_watch.is_slow else []
+        if not self._node.store.capacity.has_room:
+            own.append("the disk is full, so only reads and the removal of data work")
         return own + [_WARNINGS[name] for name in self._collations.troubles()]
 
     def _has_lost_catalog(self) -> bool:

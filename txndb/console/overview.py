@@ -53,6 +53,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     """The total size of the ranges that the node leads."""
     clock_error_us: int | None = None
     """The error that the node's commits wait for, or None from a release that does not report it."""
+    warnings: list[str] = []
     clock_source: str = ""
     commit_wait_share: float | None = None
 
@@ -119,6 +120,7 @@ class Overview:
             uptime_us=node.env.time.monotonic_us() - self._started_us,
             is_stopping=node.placement.store_pool.stopping or not (why or metrics.get("txndb_serving", 1)),
             why_not_serving=why,
+            warnings=node.health.warnings(),
             connections=int(metrics.get("txndb_sql_connections", 0)),
             memory_bytes=int(metrics.get("process_resident_memory_bytes", 0)),
             free_bytes=node.store.capacity.free_bytes,
@@ -215,6 +217,8 @@ class Overview:
             labels: list[object] = [(state(name, _STATES[name]), " ") for name in states[one]]
             if report is not None and report.why_not_serving:
                 labels.append(tag("small", report.why_not_serving))
+            elif report is not None and report.warnings:
+                labels.append(tag("small", "; ".join(report.warnings)))
             elif member is not None and not view.live and (us := node.placement.store_pool.silent_us(one)):
                 labels.append(tag("small", f"{'silent ' * view.dead}for {age(us)}"))
             where = (member.address, " ", tag("small", member.locality)) if member else "–"

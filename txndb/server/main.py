@@ -380,6 +380,7 @@ class NodeProcess:
         if self._parent is not None:
             siblings = Siblings(node, all_metrics)
             source.trouble = siblings.why_not_serving
+            source.warnings = siblings.warnings
             source.metrics_by_node = siblings.metrics
         if self._http is not None:
             self._http.serve(source, authenticator)

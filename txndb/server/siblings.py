@@ -42,7 +42,19 @@ class Siblings:
 
     def why_not_serving(self) -> str:
         """Return the reason why this node or another node on this machine is unavailable, or "" if there is none."""
+        if why := self._node.health.why_not_serving():
+            return why
+        present = self._node.health.present()
+        members = self._node.all_members()
+        machines = set(map(machine_of_member, members))
+        incomplete = {machine_of_member(member) for member in members if member.node not in present}
+        if len(machines) > 1 and incomplete == machines:  # A load balancer would have no machine left.
+            return ""
+        return next(iter(self._describe_missing()), "")
+
+    def warnings(self) -> list[str]:
+        return self._node.health.warnings() + self._describe_missing()
+
+    def _describe_missing(self) -> list[str]:
         away = sorted(set(self._others()) - self._node.health.present())
-        return self._node.health.why_not_serving() or (
-            f"node {away[0]} of this machine does not answer" if away else ""
-        )
+        return [f"node {node} of this machine does not answer" for node in away]
