@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
@@ -27,7 +28,7 @@ from txndb.sql.session.configuration.settings import GUARDED, ROLE, Settings, mu
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
-from txndb.sql.session.temporary import orphaned_schemas
+from txndb.sql.session.temporary import orphaned_schemas, schemas_of_removed_nodes
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sql.types.postgres_versions import COMPATIBILITY
 
@@ -58,16 +59,10 @@ async def open_session(
     if found.id not in services.swept:
         services.swept.add(found.id)
         try:
-            for schema in orphaned_schemas(services, catalog, found.id):
-                # Nobody else can use the schema, so other nodes need not be asked.
-                session.context.info.temporary = schema
-                with session.context.identity.acting_as(None, ROOT_ROLE_ID):
-                    await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
+            await _drop_temporary_schemas(session, orphaned_schemas(services, catalog, found.id))
         except TxndbError as error:
             log_if_internal(error)
             services.swept.discard(found.id)  # the next session tries again
-        finally:
-            session.context.info.temporary = ""
     _warn_of_lossy_dump(session, catalog.tracking(None))
     _warn_of_other_stems(session, catalog.tracking(None))
     return session
@@ -123,6 +118,32 @@ async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) 
     )
 
 
+async def _drop_temporary_schemas(session: Session, names: list[str]) -> None:
+    try:
+        for name in names:
+            # Nobody else can use the schema, so other nodes need not be asked.
+            session.context.info.temporary = name
+            with session.context.identity.acting_as(None, ROOT_ROLE_ID):
+                await session.execute(f'DROP SCHEMA IF EXISTS "{name}" CASCADE')
+    finally:
+        session.context.info.temporary = ""
+
+
+async def sweep_removed_nodes(
+    services: SqlServices, removed: Collection[int], members: Collection[int]
+) -> None:
+    """Drop the temporary objects of nodes that will never start again."""
+    with reading(services, None) as block:
+        catalog = (await block.catalog_use.catalog_for()).tracking(None)
+    for database in catalog.databases():
+        if names := schemas_of_removed_nodes(catalog, database.id, removed, members):
+            session = await open_maintenance_session(services, "temporary objects", database_id=database.id)
+            try:
+                await _drop_temporary_schemas(session, names)
+            finally:
+                await session.close()
+
+
 async def open_maintenance_session(
     services: SqlServices, name: str, role_id: int = ROOT_ROLE_ID, database_id: int = 0, search_path: str = ""
 ) -> Session:
@@ -153,6 +174,7 @@ def _new_session(
     info.columnar = services.columnar
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
+    context.login_version = catalog.version
     _apply_defaults(context.settings, role, database, options)
     info.postgres = context.settings.adopt_postgres_version()
     context.adopt_semantics()

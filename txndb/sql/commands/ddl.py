@@ -140,6 +140,8 @@ async def _ddl_in(
     async def run(attempt: DdlAttempt) -> tuple[DdlContext, DdlOutcome, ExecContext | None]:
         context = partial(ddl_context, session, block, tag, attempt)
         c = await context()
+        if not isinstance(node, ast.CreateDatabase):
+            session.context.check_database(c.catalog)
         fired = None
         if (params or source.variables is not None) and isinstance(node, ast.CreateTableAs):
             c.variables = source.variables

@@ -31,6 +31,7 @@ from txndb.sql.commands.prepare import (
 )
 from txndb.sql.commands.settings import alter_settings, reset_setting, set_setting, show_setting
 from txndb.sql.commands.show import objects_columns, ranges_columns, show_objects, show_ranges
+from txndb.sql.commands.statement_log import log_statement
 from txndb.sql.commands.subscriptions import statements as subscriptions
 from txndb.sql.commands.transactions import (
     begin,
@@ -112,6 +113,10 @@ class UtilityStatements:
             if isinstance(node, ast.SetParameter) and error.code == SqlState.FEATURE_NOT_SUPPORTED:
                 error.position = node.pos
             raise
+
+    def log(self, session: Session, source: Source) -> None:
+        """Log a statement of any kind for `log_statement`."""
+        log_statement(session, source)
 
     def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
         """Return the result columns of a utility statement for Describe, or None if it returns no rows."""

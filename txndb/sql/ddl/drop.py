@@ -13,6 +13,7 @@ from txndb.sql.catalog.acl.lists import TRUNCATE, noun
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
+    DatabaseDesc,
     Descriptor,
     SequenceDesc,
     TableDesc,
@@ -55,6 +56,8 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     refuse_dropping_subscriptions(c.catalog.tracking(None).dependents(found.id))
     if node.force:
         await _terminate_sessions(c, found.id)
+    else:
+        await _warn_of_sessions(c, found)
     for slot in await read_slots(c.txn.unlocked_view()):
         if slot.database_id == found.id:
             await lock_inactive_slot(c.txn, c.info, slot.name)
@@ -68,6 +71,13 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     if c.kv.version_in_use >= Since.LARGE_OBJECTS:
         c.discard_keys(found.large_object_location)
     c.apply([], [found.id, *(one.id for one in contents)])
+
+
+async def _warn_of_sessions(c: DdlContext, database: DatabaseDesc) -> None:
+    survey = await c.info.backend.sessions.survey()
+    if count := sum(session.database_id == database.id for session in survey.sessions):
+        sessions = "1 other session" if count == 1 else f"{count} other sessions"
+        c.warn(f'database "{database.name}" was being used by {sessions}')
 
 
 async def _terminate_sessions(c: DdlContext, database_id: int) -> None:

@@ -9,6 +9,8 @@ import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Holdings
 from txndb.primitives.datum import Datum
@@ -97,6 +99,9 @@ class SessionContext:
         self.timeouts = Timeouts(settings)
         self.logged_from_us = math.inf
         """The value of `log_min_duration_statement`."""
+        self.log_statement = "none"
+        self.login_version = 0
+        """The version of a catalog that has the session's database."""
         self.reads_only = False
         """Whether transactions are read-only by default."""
         self.isolation = ""
@@ -122,6 +127,12 @@ class SessionContext:
     def result_account(self) -> LastingAccount:
         """Return an account for rows that a cursor, a portal or a function holds."""
         return LastingAccount(self.results)
+
+    def check_database(self, catalog: Catalog) -> None:
+        """Raise 3D000 if the session's database has been dropped. `catalog` may instead be older than the database."""
+        database_id = self.info.database_id
+        if catalog.descriptors.get(database_id) is None and catalog.version > self.login_version:
+            raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{self.info.database}" does not exist')
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
         """Make SQL functions use `catalog`, and return it in a form that records each look-up in the lease of `block`.
@@ -172,6 +183,8 @@ class SessionContext:
             self.isolation == REPEATABLE_READ and self.info.postgres.has_snapshot_isolation
         )
         self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
+        self.log_statement = settings.get("log_statement")
+        self.may_batch &= self.log_statement in ("none", "ddl")  # Only the general route logs statements.
         is_ordered = settings.get("txndb.ordered_sequences") == "on"
         self.sequences.ordered = self.services.ordered_sequences if is_ordered else None
         self.flow.is_routed = settings.get("txndb.node") != "0"

@@ -3,13 +3,14 @@
 Invariants:
 1. ON COMMIT DROP and DELETE ROWS are a part of the transaction that commits.
 2. A session's tables are dropped when it ends. If its node dies, they are dropped when the node's next process opens
-   its first session.
+   its first session, or by the leader of range 1 once the node has been removed from the cluster.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from typing import Final, Literal
 
 from txndb.errors import best_effort
@@ -111,5 +112,18 @@ def orphaned_schemas(services: SqlServices, catalog: Catalog, database_id: int) 
             process_id, incarnation = map(int, match.groups())
             is_local = is_process_of(process_id, services.host.node)
             if is_local and incarnation != services.host.incarnation:
+                names.append(schema.name)
+    return names
+
+
+def schemas_of_removed_nodes(
+    catalog: Catalog, database_id: int, removed: Collection[int], members: Collection[int]
+) -> list[str]:
+    """Return the temporary schemas that removed nodes left in a database. A member may use the same process ids."""
+    names = []
+    for schema in catalog.schemas(database_id):
+        if match := _NAME.match(schema.name):
+            is_owner = partial(is_process_of, int(match[1]))
+            if any(map(is_owner, removed)) and not any(map(is_owner, members)):
                 names.append(schema.name)
     return names

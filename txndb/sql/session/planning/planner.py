@@ -263,6 +263,7 @@ class Planner:
         """
         executable = self.valid_plan(catalog, source)
         if executable is None:
+            self._context.check_database(catalog)
             plan, uses, bind_context = self._plan(catalog, source, block)
             # Compiling can fail too, and must not do so because of an outdated catalog.
             block.catalog_use.use(uses, plan)
