@@ -28,7 +28,14 @@ from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import GROUP_INDEX_ID, table_prefix
 from txndb.encoding.locations import IndexLocation
-from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
+from txndb.errors import (
+    DiskFullError,
+    OutcomeUnknownError,
+    RetryError,
+    SnapshotTooOldError,
+    UnavailableError,
+    best_effort,
+)
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges.descriptor import node_of
 from txndb.releases.versions import Since
@@ -41,9 +48,10 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
-from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage
+from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
 from txndb.sql.ddl.objects.database_versions import default_versions
 from txndb.sql.executor.scans import scan_spec
+from txndb.sql.executor.sequences.sweeper import BlockSweeper
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
@@ -56,7 +64,7 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.shared.cluster import Purged, RangePlace, RangeShape
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.snapshots.function import partitions_function
-from txndb.sql.startup import open_session
+from txndb.sql.startup import open_session, sweep_removed_nodes
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
@@ -68,7 +76,7 @@ from txndb.txn.tracing import Span
 
 RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
-"""The most chunks of 2,000 keys of dropped tables to delete per round. That is about ten seconds of work a minute."""
+"""The most transactions of a round of garbage collection, besides one for each dropped index that it begins with."""
 READ_RETRY_S = 0.05
 DATA_ROOM_BYTES = 3 * LOG_ROOM_BYTES_MIN // 2
 """With less free space than this, holders of temporary files give way before the node has to refuse new data."""
@@ -80,6 +88,7 @@ class SqlNode:
     def __init__(self, node: NodeRole, placement: Placement, follower_reads: FollowerReads) -> None:
         self._node = node
         self._detector = placement.store_pool.detector
+        self._removed_nodes = placement.keeper.refused
         self.control = Control(node, placement, follower_reads)
         self._collecting = self._started = False
         self._bucket_starts: set[bytes] = set()
@@ -110,6 +119,7 @@ class SqlNode:
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
         self.services.search_worker = lambda call: search_worker().run(call)
         self.services.sequences.peers = self.sequence_peers = SequencePeers(node, self.services.sequences)
+        self._block_sweeper = BlockSweeper(self.services.sequences, self._open_transactions)
         self.services.virtual.register_function(follower_function(self.services))
         self.services.virtual.register_function(partitions_function(self.services))
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
@@ -298,20 +308,24 @@ class SqlNode:
         self.leases.on_message(sender, item.payload)
 
     async def collect_garbage(self) -> None:
-        """Delete a limited amount of the data of dropped tables. The leader of range 1 calls this periodically.
+        """Delete the data of dropped tables. The leader of range 1 calls this periodically.
 
-        It also migrates stored definitions, and splits hash-sharded indexes at their buckets.
+        It also migrates stored definitions, splits hash-sharded indexes at their buckets, and drops the temporary
+        objects of removed nodes.
         """
         if self._collecting or not self._started:  # A new cluster may have no catalog yet.
             return
         self._collecting = True
         try:
-            work = partial(
-                collect_garbage, self._node, GARBAGE_CHUNKS_MAX, self.on_emptied, self.takes_much_space
-            )
+            chunks_max = GARBAGE_CHUNKS_MAX + await count_garbage(self._node)
+            work = partial(collect_garbage, self._node, chunks_max, self.on_emptied, self.takes_much_space)
             await self.services.scheduler.in_background(work)
             await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
+            if removed := self._removed_nodes():
+                members = {member.node for member in self._node.all_members()}.difference(removed)
+                with best_effort():  # The next round tries again.
+                    await sweep_removed_nodes(self.services, removed, members)
         except (RetryError, UnavailableError, DiskFullError) as error:
             self._node.env.event(f"could not garbage-collect dropped tables, will retry: {error.message}")
         finally:
@@ -349,6 +363,9 @@ class SqlNode:
         if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
             await self.control.configure_zone(table_id, {})
 
+    def _open_transactions(self) -> set[bytes]:
+        return {session.attempt for session in self.services.sessions.states() if session.attempt}
+
     def on_time(self) -> None:
         """Run the SQL layer's periodic work. Called about once a second."""
         self.leases.on_time()
@@ -361,6 +378,7 @@ class SqlNode:
         self.services.sessions.update_tenants(self.leases.current_catalog())
         self.services.scheduler.forget_tenants(self.services.sessions.tenants)
         self.sequence_peers.on_time()
+        self._block_sweeper.on_time(self.leases.current_catalog())
         self.services.ordered_sequences.on_time()
         if self._started:
             self.statistics.on_time()

@@ -149,6 +149,7 @@ class LeasedCatalog(Protocol):
     """The catalog lease of a transaction. See `session.blocks.catalog_use.CatalogUse`."""
 
     base: Catalog | None
+    catalog: Catalog | None
     lease: CatalogLease | None
 
     def restarted_sequence(self, old_id: int) -> Descriptor | None: ...

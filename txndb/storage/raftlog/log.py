@@ -73,6 +73,8 @@ FILLS_PER_SEGMENT: Final = 64
 """A segment is preallocated with zeros in this many steps. Small flushes overwrite the zeros, so their syncs need not
 write file metadata.
 """
+_CACHED_OVERHEAD_BYTES: Final = 300
+"""The memory of the objects that cache a flush's entries. For small entries it is several times their size."""
 
 
 class Options:
@@ -448,10 +450,10 @@ class RaftLog:
         for item in pending.caches:
             if item[2]:
                 self._cached.append(item)
-                self._cached_bytes += item[2]
+                self._cached_bytes += item[2] + _CACHED_OVERHEAD_BYTES
         while self._cached_bytes > self._options.cache_bytes_max:
             replica, last, size = self._cached.popleft()
-            self._cached_bytes -= size
+            self._cached_bytes -= size + _CACHED_OVERHEAD_BYTES
             replica.evict(last)
 
     def _close_sealed(self) -> None:

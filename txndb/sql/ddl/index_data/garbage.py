@@ -15,6 +15,7 @@ Before cluster version 7, a large index is deleted key by key too, in chunks.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from typing import Final, NamedTuple
 
 from txndb.encoding.locations import IndexLocation
@@ -26,6 +27,8 @@ from txndb.txn.api import KV, Lock, ReadView, Txn
 from txndb.txn.run import run
 
 GARBAGE_CHUNK_KEYS = 2000
+BATCH_INDEXES: Final = 100
+"""This many small indexes may share a transaction."""
 RETIRED_BYTES_MIN: Final = 256 * 1024
 """An index that takes this much space with its old versions is retired, however few rows it has."""
 WAIT_US = 1_000_000
@@ -45,6 +48,11 @@ class RetiredSpan(NamedTuple):
     start: bytes
     end: bytes
     at: Timestamp
+
+
+class _DueRow(NamedTuple):
+    key: bytes
+    is_large: bool
 
 
 async def read_retired(kv: KV, before: Timestamp) -> list[RetiredSpan]:
@@ -68,51 +76,73 @@ async def collect_garbage(
     on_emptied: Callable[[IndexLocation], Awaitable[None]] | None = None,
     takes_much_space: Callable[[IndexLocation], Awaitable[bool]] | None = None,
 ) -> int:
-    """Delete the data of dropped indexes, one chunk per transaction, and return the number of keys deleted.
+    """Delete the data of dropped indexes, and return the number of keys deleted.
 
-    A large index is only marked for a later range deletion. `chunks_max` limits the work (0: no limit). `on_emptied` is
-    called with each index that was emptied or marked. `takes_much_space` tells whether an index has
+    A large index is only marked for a later range deletion. `chunks_max` limits the transactions (0: no limit).
+    `on_emptied` is called with each index that was emptied or marked. `takes_much_space` tells whether an index has
     `RETIRED_BYTES_MIN`.
     """
     deleted = chunks = 0
+    batch_size = BATCH_INDEXES
+    due: list[_DueRow] = []
     start, end = garbage_span()
     while not chunks_max or chunks < chunks_max:
-        key = await _next_due(kv, start, end)
-        if key is None:
+        due = due or await _next_due(kv, start, end, takes_much_space)
+        if not due:
             return deleted
-        start = key
-        try:
-            is_large = takes_much_space is not None and await takes_much_space(parse_garbage_key(key))
-            count = await _collect_chunk(kv, key, is_large=is_large)
-            deleted += count or 0
-            if count is not None and count < GARBAGE_CHUNK_KEYS:
-                start = key + b"\0"
-                if on_emptied is not None:
-                    await on_emptied(parse_garbage_key(key))
-        except LockTimeoutError:  # a backfill holds the lock, and its transaction may stay open for long
-            start = key + b"\0"
         chunks += 1
+        batch = due[:batch_size]
+        try:
+            counts = await _collect_batch(kv, batch)
+        except (LockTimeoutError, RetryError) as error:
+            # A backfill holds a lock, and may stay open for long, or a competing transaction goes first.
+            batch_size = max(1, len(batch) // 2)
+            if len(batch) == 1 and isinstance(error, LockTimeoutError):
+                start = due.pop(0).key + b"\0"
+            continue
+        batch_size = min(2 * batch_size, BATCH_INDEXES)
+        for count in counts:
+            deleted += count or 0
+            if (count or 0) < GARBAGE_CHUNK_KEYS:
+                key = due.pop(0).key
+                start = key + b"\0"
+                if count is not None and on_emptied is not None:
+                    await on_emptied(parse_garbage_key(key))
     return deleted
 
 
-async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
-    """Return the key of the first garbage row from `start` on that the collector can act on, or None.
+async def count_garbage(kv: KV) -> int:
+    """Return the number of dropped indexes that have not been removed yet."""
+    return sum([len(page) async for page in kv.snapshot().scan(*garbage_span())])
+
+
+async def _next_due(
+    kv: KV, start: bytes, end: bytes, takes_much_space: Callable[[IndexLocation], Awaitable[bool]] | None
+) -> list[_DueRow]:
+    """Return the first garbage rows from `start` on that the collector can act on.
 
     An index that is marked for range deletion is skipped until its old versions have expired and its data is gone.
     """
-    snapshot = kv.snapshot()
-    limit = 1
-    while rows := [pair async for page in snapshot.scan(start, end, limit=limit) for pair in page]:
+    due: list[_DueRow] = []
+    while not due:
+        rows = [pair async for page in kv.snapshot().scan(start, end, limit=BATCH_INDEXES) for pair in page]
+        if not rows:
+            break
         for key, row in rows:
+            index = parse_garbage_key(key)
             at = _retired_at(row)
             if at is None:
-                return key
-            if at < snapshot.fix() - make_timestamp(kv.limits.versions_us):
-                if not await _first_keys(snapshot, parse_garbage_key(key), b"", 1):
-                    return key
+                due.append(_DueRow(key, takes_much_space is not None and await takes_much_space(index)))
+            elif await _has_been_cleared(kv, index, at):
+                due.append(_DueRow(key, is_large=False))
         start = rows[-1][0] + b"\0"
-        limit = 2 * limit
-    return None
+    return due
+
+
+async def _has_been_cleared(kv: KV, index: IndexLocation, retired_at: Timestamp) -> bool:
+    snapshot = kv.snapshot()
+    has_expired = retired_at < snapshot.fix() - make_timestamp(kv.limits.versions_us)
+    return has_expired and not await _first_keys(snapshot, index, b"", 1)
 
 
 async def _first_keys(view: ReadView, index: IndexLocation, lowest: bytes, count_max: int) -> list[bytes]:
@@ -125,48 +155,60 @@ async def _first_keys(view: ReadView, index: IndexLocation, lowest: bytes, count
     return keys
 
 
-async def _collect_chunk(kv: KV, row_key: bytes, *, is_large: bool) -> int | None:
+async def _collect_batch(kv: KV, batch: list[_DueRow]) -> list[int | None]:
+    """Delete a chunk of each index in one transaction, until `GARBAGE_CHUNK_KEYS` keys are reached.
+
+    Return the number of keys for each index that was reached, or None for one whose garbage row is gone.
+    """
+
+    async def delete(txn: Txn) -> list[int | None]:
+        txn.waits.timeout_us = WAIT_US
+        with txn.nowait_scope() if len(batch) > 1 else nullcontext():
+            rows = await txn.get(
+                [due.key for due in batch], Lock.EXCLUSIVE
+            )  # A running backfill holds this lock.
+        counts: list[int | None] = []
+        for due, row in zip(batch, rows, strict=True):
+            counts.append(
+                None if row is None else await _collect_chunk(kv, txn, due.key, row, is_large=due.is_large)
+            )
+            if sum(filter(None, counts)) >= GARBAGE_CHUNK_KEYS:
+                break
+        await txn.commit()
+        return counts
+
+    try:
+        return await run(kv, delete, attempts_max=1)
+    except DiskFullError:
+        if all(due.is_large for due in batch):
+            raise
+        return await _collect_batch(kv, [due._replace(is_large=True) for due in batch])
+
+
+async def _collect_chunk(kv: KV, txn: Txn, row_key: bytes, row: bytes, *, is_large: bool) -> int:
     """Delete one chunk of the dropped index that the garbage row `row_key` names, and return the number of keys
     deleted.
 
     After the last chunk, the garbage row is deleted too. An index that is large or fills a whole chunk is marked for
     range deletion instead, if the cluster version allows. Otherwise the row records where the next chunk begins, so
     that the next scan skips the tombstones.
-
-    Return None if the row is gone or the transaction lost a conflict.
     """
-
-    async def delete(txn: Txn) -> int | None:
-        txn.waits.timeout_us = WAIT_US
-        (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # a running backfill holds this lock
-        if row is None:
-            return None
-        index = parse_garbage_key(row_key)
-        keys: list[bytes] = []
-        can_retire = kv.version_in_use >= Since.RANGE_DELETIONS
-        retires = can_retire and is_large and _retired_at(row) is None
-        if not retires:
-            keys = await _first_keys(
-                txn, index, row if row.startswith(index.prefixes) else b"", GARBAGE_CHUNK_KEYS
-            )
-        if not retires and len(keys) < GARBAGE_CHUNK_KEYS:
-            txn.delete(row_key)
-        elif can_retire:
-            # The DDL has finished its commit wait, because its lock is gone. So a new timestamp is above its own.
-            txn.put(row_key, _RETIRED + kv.snapshot().fix().to_bytes(8, "big"))
-            keys = []
-        else:
-            txn.put(row_key, keys[-1])
-        for key in keys:
-            txn.delete(key)
-        await txn.commit()
-        return len(keys)
-
-    try:
-        return await run(kv, delete, attempts_max=1)
-    except RetryError:
-        return None  # no retry with the old priority, so competing transactions go first
-    except DiskFullError:
-        if is_large:
-            raise
-        return await _collect_chunk(kv, row_key, is_large=True)
+    index = parse_garbage_key(row_key)
+    keys: list[bytes] = []
+    can_retire = kv.version_in_use >= Since.RANGE_DELETIONS
+    retires = can_retire and is_large and _retired_at(row) is None
+    if not retires:
+        keys = await _first_keys(
+            txn, index, row if row.startswith(index.prefixes) else b"", GARBAGE_CHUNK_KEYS
+        )
+    if not retires and len(keys) < GARBAGE_CHUNK_KEYS:
+        txn.delete(row_key)
+    elif can_retire:
+        # The DDL has finished its commit wait, because its lock is gone. So a new timestamp is above its own.
+        txn.put(row_key, _RETIRED + kv.snapshot().fix().to_bytes(8, "big"))
+        keys = []
+    else:
+        txn.put(row_key, keys[-1])
+    for key in keys:
+        txn.delete(key)
+    return len(keys)

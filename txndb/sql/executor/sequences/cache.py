@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -244,6 +244,16 @@ class SequenceCache:
             with best_effort():  # `nextval` tries again, and reports the error
                 if self._may_keep(sequence, await self._read_locked(sequence)):
                     block.lease_end_us = began_us + LEASE_US
+
+    def sequence_ids(self) -> list[int]:
+        """Return the ids of the sequences of which this node has, or has had, a block."""
+        return [key for key in self._blocks if key != ROWIDS]
+
+    def forget(self, sequence_ids: Iterable[int]) -> None:
+        """Drop the blocks of sequences that no longer exist."""
+        for key in sequence_ids:
+            if not self._blocks[key].lock.locked():
+                del self._blocks[key]
 
     # --- the block of a source
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -32,6 +33,9 @@ class DrawNeededError(CannotWaitError):
         self.draw = draw
 
 
+_DROPPED_KEPT: Final = 32
+
+
 class SequenceState:
     """A session's access to sequences, and the values that its currval() and lastval() return."""
 
@@ -41,6 +45,8 @@ class SequenceState:
         self._lock_changes = 0
         self._info = info
         self.current: dict[int, int] = {}
+        self._kept_count = 0
+        """The size of `current` after dropped sequences were last removed from it."""
         self.ordered: OrderedSequences | None = None
         """None unless the session has `txndb.ordered_sequences` on."""
         self.demand: SequenceDemand | None = None
@@ -131,6 +137,8 @@ class SequenceState:
 
     def _fetch(self, sequence: SequenceDesc) -> int:
         """Wait for a value. An ordered sequence's source is also asked for the rest of the announced demand."""
+        if len(self.current) > 2 * self._kept_count + _DROPPED_KEPT:
+            self._forget_dropped()
         committed = self._committed(sequence)
         if self.ordered is None or sequence.cache > 1:
             return wait(self.cache.next_value(sequence, committed))
@@ -156,6 +164,18 @@ class SequenceState:
         base = self._info.running.catalog_use.base if self._info.running is not None else None
         found = base.descriptors.get(sequence.id) if base is not None else None
         return found if isinstance(found, SequenceDesc) else sequence
+
+    def _forget_dropped(self) -> None:
+        running = self._info.running
+        if running is None or running.catalog_use.base is None or running.catalog_use.catalog is None:
+            return
+        catalogs = running.catalog_use.base, running.catalog_use.catalog
+        self.current = {
+            key: value
+            for key, value in self.current.items()
+            if key == self.last or any(catalog.descriptors.get(key) for catalog in catalogs)
+        }
+        self._kept_count = len(self.current)
 
     def follow_restart(self, old_id: int, new_id: int) -> None:
         """Carry currval() over to a sequence's new id, which ALTER SEQUENCE … RESTART assigns."""

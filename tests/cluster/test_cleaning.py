@@ -1,0 +1,84 @@
+"""What temporary and dropped objects leave behind is removed as quickly as it arises."""
+
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster import sqlnode
+from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.sql.catalog.store import garbage_span
+from txndb.sql.ddl.index_data import garbage
+from txndb.txn.run import run
+
+WORK = "CREATE TEMP TABLE work (a serial PRIMARY KEY, b int UNIQUE, c int UNIQUE)"
+REQUEST = (WORK, "INSERT INTO work (b, c) VALUES (1, 1)", "DROP TABLE work")
+
+
+def backlog(world):
+    async def count():
+        return sum([len(page) async for page in world.node(1).snapshot().scan(*garbage_span())])
+
+    return world.run(count())
+
+
+def world_with_garbage(monkeypatch):
+    monkeypatch.setattr(BackgroundTasks, "_collect", lambda self: None)
+    world = LeaseWorld()
+    world.execute(world.connect(1), *REQUEST * 20)
+    assert backlog(world) == 60
+    return world
+
+
+def test_small_dropped_indexes_share_their_transactions(monkeypatch):
+    world = world_with_garbage(monkeypatch)
+    flush_loop = world.node(1).store.flush_loop
+    before = flush_loop.applied_count
+    assert world.run(garbage.collect_garbage(world.node(1))) == 60
+    assert backlog(world) == 0 and flush_loop.applied_count - before < 20
+
+
+def test_round_of_collection_grows_with_the_backlog(monkeypatch):
+    world = world_with_garbage(monkeypatch)
+    monkeypatch.setattr(sqlnode, "GARBAGE_CHUNKS_MAX", 1)
+    monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", 2)
+    world.run(world.node(1).sql.collect_garbage())
+    assert backlog(world) == 0
+
+
+def test_locked_garbage_row_holds_up_no_other(monkeypatch):
+    world = world_with_garbage(monkeypatch)
+    node = world.node(1)
+
+    async def collect_beside_a_lock(txn):
+        keys = [key async for page in node.snapshot().scan(*garbage_span()) for key, _ in page]
+        await txn.lock([keys[30]])
+        assert await garbage.collect_garbage(node) == 59
+        await txn.commit()
+
+    world.run(run(node, collect_beside_a_lock, attempts_max=1))
+    assert backlog(world) == 1
+
+
+def test_node_forgets_dropped_and_rolled_back_sequences_but_no_others():
+    world = LeaseWorld()
+    session, migration = world.connect(1), world.connect(1)
+    world.execute(session, "CREATE SEQUENCE kept", "SELECT nextval('kept')")
+    world.execute(session, *REQUEST * 40, "BEGIN", *REQUEST[:2], "ROLLBACK")
+    world.execute(migration, "BEGIN", "CREATE SEQUENCE new", "SELECT nextval('new')")
+    world.wait(25)
+    world.execute(migration, "COMMIT")
+    world.wait(25)
+    assert len(world.node(1).sql.services.sequences._blocks) == 2
+    assert len(session._session.context.info.sequences.current) < 35
+    assert world.execute(session, "SELECT currval('kept'), nextval('kept'), nextval('new')") == [(1, 2, 2)]
+
+
+def test_temporary_tables_go_when_their_node_is_removed_and_not_while_it_is_only_down():
+    world = PlaceWorld(4)
+    query = "SELECT relname FROM pg_class WHERE relpersistence = 't' ORDER BY 1"
+    world.sql("CREATE ROLE visitor", "CREATE TEMP TABLE own ()")
+    world.execute(world.connect(4), "SET ROLE visitor", "CREATE TEMP TABLE basket ()")
+    world.hosts[3].kill()
+    world.wait(12)
+    assert world.sql(query) == [("basket",), ("own",)]
+    world.sql("ALTER NODE 4 DECOMMISSION")
+    world.until(lambda: world.sql(query) == [("own",)], step_s=1)
+    world.sql("DROP ROLE visitor")

@@ -1,0 +1,38 @@
+"""Makes a node forget its blocks of sequences that were dropped, or whose creation was rolled back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.sequences.cache import SequenceCache
+
+SWEEP_EVERY_US: Final = 10_000_000
+
+
+class BlockSweeper:
+    """Compares the cached blocks with the catalog.
+
+    A sequence that the catalog lacks may belong to an open transaction, and losing its block would leave a gap in its
+    values. So a block goes only after the transactions that were open when it was first missed have ended.
+    """
+
+    def __init__(self, cache: SequenceCache, open_transactions: Callable[[], set[bytes]]) -> None:
+        self._cache = cache
+        self._open_transactions = open_transactions
+        self._missing: set[int] = set()
+        self._awaited: set[bytes] = set()
+        self._due_us = 0
+
+    def on_time(self, catalog: Catalog | None) -> None:
+        now_us = self._cache.monotonic_us()
+        if catalog is None or now_us < self._due_us:
+            return
+        self._due_us = now_us + SWEEP_EVERY_US
+        missing = {key for key in self._cache.sequence_ids() if catalog.descriptors.get(key) is None}
+        still_open = self._open_transactions() if missing else set()
+        if self._awaited.isdisjoint(still_open):
+            self._cache.forget(missing & self._missing)
+            self._missing = missing
+            self._awaited = still_open
