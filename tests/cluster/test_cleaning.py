@@ -67,7 +67,7 @@ def test_node_forgets_dropped_and_rolled_back_sequences_but_no_others():
     world.execute(migration, "COMMIT")
     world.wait(25)
     assert len(world.node(1).sql.services.sequences._blocks) == 2
-    assert len(session._session.context.info.sequences.current) < 35
+    assert len(session._session.context.sequences.current) < 35
     assert world.execute(session, "SELECT currval('kept'), nextval('kept'), nextval('new')") == [(1, 2, 2)]
 
 
