@@ -58,3 +58,12 @@ def test_disconnect_can_be_planned_in_the_middle_of_a_transaction(txndb_world, c
     with pytest.raises(txndb.OperationalError) as raised:
         conn.commit()
     assert raised.value.sqlstate == "08007"
+
+
+def test_rollback_with_a_comment_ends_a_block_that_got_a_retry_error(txndb_world, conn):
+    txndb_world.force_retry_errors(1)
+    conn.execute("/* traced */ BEGIN")
+    with pytest.raises(txndb.OperationalError, match="injected"):
+        conn.execute(INSERT)
+    conn.execute("/* traced */ ROLLBACK")
+    conn.execute(INSERT)

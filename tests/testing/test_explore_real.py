@@ -63,3 +63,16 @@ def test_node_faults_are_injected_and_healed(cluster, fault):
         pytest.importorskip("rocksdict")
     cluster.explore(COUNTER, [increment] * 3, every_increment_counts, faults=[fault], seeds=[1], operations=8)
     assert any(fault in line for line in cluster.story)
+
+
+def test_pipeline_gets_injected_errors_before_its_sync(cluster):
+    def client():
+        with closing(psycopg.connect(cluster.postgres_url)) as conn:
+            for error in (psycopg.errors.SerializationFailure, psycopg.errors.InFailedSqlTransaction):
+                with pytest.raises(error), conn.pipeline():
+                    conn.execute("SELECT 1").fetchone()
+            conn.rollback()
+            return conn.execute("SELECT 2").fetchone()
+
+    cluster.force_retry_errors(1)
+    assert cluster.run(client, timeout=20) == [(2,)]

@@ -36,6 +36,7 @@ import msgspec
 from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend
 from txndb.pgwire.framing import message
+from txndb.text.lexical import without_comments
 
 INJECTED_MESSAGE: Final = "could not serialize access: failure injected by the test"
 _LENGTH: Final = struct.Struct("!I")
@@ -221,22 +222,22 @@ class RetryFilter:
             return
         self._skipping = True
         self._ending = verb in _ENDS
+        # A pipeline may wait for the error before it sends a Sync. This one finds the end of the earlier replies.
+        out.append(message(b"S", b""))
+        self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"-"))
 
     def _sync(self, whole: bytes, out: list[bytes]) -> None:
-        out.append(whole)
         if not self._skipping:
+            out.append(whole)
             self._answers.append(_PendingReady())
             return
         self._skipping = False
         if self._ending:
-            # The client gets the server's replies to the batch up to its COMMIT, and then the error. The server rolls
-            # back.
             self._ending = self._in_block = False
-            self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"-"))
             self._roll_back(out)
         else:
             self._failed = True
-            self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"E"))
+            self._answers.append(_PendingReady(ready=ready_bytes(b"E")))
 
     def _roll_back(self, out: list[bytes], before: bytes = b"") -> None:
         out.append(message(b"Q", b"ROLLBACK\0"))
@@ -262,6 +263,9 @@ class RetryFilter:
                 self._end_failed(out, own)
             else:
                 self._answers.append(_PendingReady(ready=own + ready_bytes(b"E")))
+        elif kind == "H" and self._own:
+            self._answers.append(_PendingReady(ready=b"".join(self._own)))
+            self._own = []
         elif kind == "X":
             out.append(whole)
         elif not self._skipping:
@@ -269,7 +273,9 @@ class RetryFilter:
 
     def _answer_failed(self, kind: str, whole: bytes) -> None:
         verb = self._portals.get(whole[5:].split(b"\0", 1)[0], "") if kind == "E" else ""
-        if kind in "PBC":
+        if kind == "P" and _verb(whole[5:].split(b"\0", 2)[1]) not in _ENDS:
+            self._refuse()  # The client must not believe that the server has prepared the statement.
+        elif kind in "PBC":
             self._own.append(message({"P": b"1", "B": b"2", "C": b"3"}[kind], b""))
         elif kind == "D":
             self._own.append(message(b"n", b""))
@@ -277,8 +283,11 @@ class RetryFilter:
             self._ending = True
             self._own.append(backend.command_complete("ROLLBACK"))
         elif kind == "E":
-            self._skipping = True
-            self._own.append(error_bytes(_FAILED_FIELDS))
+            self._refuse()
+
+    def _refuse(self) -> None:
+        self._skipping = True
+        self._own.append(error_bytes(_FAILED_FIELDS))
 
     def _end_failed(self, out: list[bytes], before: bytes) -> None:
         self._failed = self._in_block = False
@@ -331,7 +340,7 @@ def ready_bytes(status: bytes) -> bytes:
 
 def _verb(sql: bytes) -> str:
     """Return a statement's first word, or `ROLLBACK TO` for a rollback to a savepoint."""
-    words = sql.decode("utf-8", "replace").replace(";", " ").upper().split()
+    words = without_comments(sql.decode("utf-8", "replace")).replace(";", " ").upper().split()
     if not words:
         return ""
     is_partial = words[0] == "ROLLBACK" and "TO" in words[1:4]
