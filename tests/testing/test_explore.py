@@ -1,11 +1,13 @@
 """`explore` finds planted bugs, shrinks and explains them, and passes correct programs."""
 
+import asyncio
 import itertools
 import re
 
 import pytest
 from sqlalchemy import text
 
+import txndb
 from tests.support.client.exploring import COUNTER, every_increment_counts, failure_of, increment
 from tests.support.client.planted_bugs import BUGS, explore
 from txndb.testing.errors import UsageError
@@ -109,3 +111,61 @@ def test_objects_and_connections_from_before_the_exploration_are_refused(world):
     conn.execute("DROP TABLE counter")
     with pytest.raises(UsageError, match="opened before the current seed"):
         world.explore(COUNTER, [lambda: increment(conn)])
+
+
+def test_errors_in_a_task_group_are_judged_and_shown_one_by_one(world):
+    async def client(conn):
+        await conn.execute("UPDATE counter SET n = n + 1")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(conn.execute(last_statement))
+
+    program = COUNTER, [client], every_increment_counts
+    last_statement = "COMMIT"
+    assert world.explore(*program, faults=["disconnect_after_commit"], seeds=3).unknown
+    last_statement = "SELECT 1 / 0"
+    assert "DataError: division by zero" in str(
+        failure_of(world.explore, *program, faults=[], shrink_seconds=0)
+    )
+
+
+def test_allowed_exception_that_replaces_a_lost_connection_is_an_unknown_outcome(world):
+    def client(conn):
+        increment(conn)
+        try:
+            conn.commit()
+        except txndb.Error:
+            raise LookupError from None
+
+    options = {"faults": ["disconnect_after_commit"], "allow": [LookupError], "seeds": 3}
+    assert world.explore(COUNTER, [client], every_increment_counts, **options).unknown
+
+
+def test_retry_error_in_a_nested_block_is_explained_by_its_fault(world):
+    engine = world.create_engine()
+
+    def client():
+        with engine.begin() as conn, conn.begin_nested():
+            for _ in range(4):
+                conn.execute(text("SELECT 1"))
+
+    assert world.explore(COUNTER, [client], faults=["retry_error"], seeds=3, operations=6).failed
+
+
+@pytest.mark.parametrize(
+    ("fault", "message"),
+    [("retry_error", "transaction is aborted"), ("disconnect_before_commit", "cursor is closed")],
+)
+def test_fault_does_not_excuse_a_broken_error_handler(world, fault, message):
+    def client(conn):
+        cursor = conn.cursor()
+        try:
+            increment(cursor)
+            conn.commit()
+        except txndb.OperationalError:
+            if fault != "retry_error":
+                cursor.close()
+            increment(cursor)
+
+    assert message in str(
+        failure_of(world.explore, COUNTER, [client], faults=[fault], shrink_seconds=0).error
+    )

@@ -26,6 +26,8 @@ class History:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self.is_recording = False
+        self.has_ignored_failure = False
+        """Whether a client has sent a failed transaction anything but a rollback."""
         self._now_s = now_s
         self._began_s = 0.0
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
@@ -34,6 +36,7 @@ class History:
 
     def start(self, clients: Iterable[Client]) -> None:
         self._events.clear()
+        self.has_ignored_failure = False
         self._connections.clear()
         self._clients = {client.name: client for client in clients}
         self._began_s = self._now_s()

@@ -20,6 +20,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from txndb.errors.sqlstate import SqlState
 from txndb.pgwire import backend, frontend
 from txndb.testing.connection_faults import ConnectionFaults
 from txndb.testing.history import History
@@ -44,6 +45,11 @@ class _Request(msgspec.Struct):
     @property
     def running(self) -> Statement:
         return self.statements[min(self.answered_count, len(self.statements) - 1)]
+
+    @property
+    def is_rolling_back(self) -> bool:
+        sql = self.running.sql if self.statements else ""
+        return without_comments(sql).lstrip().upper().startswith("ROLLBACK")
 
 
 class Tap(RetryFilter):
@@ -175,6 +181,11 @@ class Tap(RetryFilter):
 
     def _on_server_message(self, message: object) -> None:
         request = self._requests[0] if self._requests else self._open_request
+        if (
+            isinstance(message, backend.ErrorResponse)
+            and message.fields.get("C") == SqlState.IN_FAILED_SQL_TRANSACTION
+        ):
+            self._history.has_ignored_failure |= not request.is_rolling_back
         if isinstance(message, backend.ReadyForQuery):
             if self._requests:
                 self._on_answered(self._requests.popleft())

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.client.errors import InterfaceError
 from txndb.errors.sqlstate import SqlState
 from txndb.tools.retryfilter import INJECTED_MESSAGE
 
@@ -34,6 +35,22 @@ def causes_of(error: BaseException | None) -> list[BaseException]:
     return causes
 
 
+def contexts_of(error: BaseException | None) -> list[BaseException]:
+    """Return an exception and those that were being handled when it was raised."""
+    contexts: list[BaseException] = []
+    while error is not None and error not in contexts:
+        contexts.append(error)
+        error = error.__context__
+    return contexts
+
+
+def leaves_of(error: BaseException) -> list[BaseException]:
+    """Return the members of an exception group, as a `TaskGroup` raises it, or else the exception itself."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for member in error.exceptions for leaf in leaves_of(member)]
+    return [error]
+
+
 def sqlstate_of(error: BaseException) -> str:
     """Return the first SQLSTATE among an exception and its causes, or ""."""
     for cause in causes_of(error):
@@ -45,9 +62,16 @@ def sqlstate_of(error: BaseException) -> str:
 def is_lost_connection(error: BaseException) -> bool:
     if code := sqlstate_of(error):
         return code.startswith(_LOST_CONNECTION)
+    if isinstance(causes_of(error)[-1], InterfaceError):  # txndb's driver reports only misuse in this way.
+        return False
     return any(
         base.__name__ in _CONNECTION_ERRORS for cause in causes_of(error) for base in type(cause).__mro__
     )
+
+
+def may_have_committed(error: BaseException) -> bool:
+    """Return whether a lost connection has led to the exception, even if the application has replaced its error."""
+    return any(is_lost_connection(context) for leaf in leaves_of(error) for context in contexts_of(leaf))
 
 
 def is_injected_retry_error(error: BaseException) -> bool:

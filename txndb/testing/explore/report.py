@@ -58,7 +58,10 @@ def _describe_error(error: BaseException | None) -> list[str]:
     assert error is not None
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if is_application(frame.filename)]
     lines = [_quote(SourceLine(frame.filename, frame.lineno or 0)) for frame in frames]
-    return lines + "".join(traceback.format_exception_only(error)).splitlines()
+    lines += "".join(traceback.format_exception_only(error)).splitlines()
+    if isinstance(error, BaseExceptionGroup):
+        lines += [f"  {line}" for member in error.exceptions for line in _describe_error(member)]
+    return lines
 
 
 def _table(events: Sequence[Event]) -> Iterator[str]:

@@ -23,8 +23,11 @@ from txndb.testing.errors import ClientStopped, UsageError, WorldError
 from txndb.testing.explore.outcomes import (
     Outcomes,
     causes_of,
+    contexts_of,
     is_injected_retry_error,
     is_lost_connection,
+    leaves_of,
+    may_have_committed,
     sqlstate_of,
 )
 from txndb.testing.explore.plans import NODE_FAULTS, Operation, Plan, draw_connection_faults
@@ -184,13 +187,10 @@ class Trial:
             if self._is_over:
                 return
             history.add(client.name, f"{step.name}() raises {type(error).__name__} {sqlstate_of(error)}")
-            if not (self._program.allows(error) or self._is_due_to_fault(error)):
+            if not self._is_tolerated(error):
                 raise
-            (self.outcomes.unknown if is_lost_connection(error) else self.outcomes.failed).append(error)
-            for cause in causes_of(
-                error
-            ):  # Its frames would keep the application's connections and their locks.
-                traceback.clear_frames(cause.__traceback__)
+            (self.outcomes.unknown if may_have_committed(error) else self.outcomes.failed).append(error)
+            _clear_frames(error)
             if not step.is_async:
                 close_django_connections()
 
@@ -200,7 +200,22 @@ class Trial:
             self._has_node_fault = True
             self._node_faults.begin(fault, rng)
 
-    def _is_due_to_fault(self, error: Exception) -> bool:
+    def _is_tolerated(self, error: BaseException) -> bool:
+        if self._program.allows(error) or self._is_due_to_fault(error):
+            return True
+        if isinstance(error, BaseExceptionGroup):
+            return all(map(self._is_tolerated, error.exceptions))
+        # After 40001 a nested block cannot return to its savepoint, and libraries raise that error instead.
+        return (
+            sqlstate_of(error) == SqlState.IN_FAILED_SQL_TRANSACTION
+            and not self._cluster.history.has_ignored_failure
+            and any(
+                sqlstate_of(context) == SqlState.SERIALIZATION_FAILURE and self._is_tolerated(context)
+                for context in contexts_of(error)
+            )
+        )
+
+    def _is_due_to_fault(self, error: BaseException) -> bool:
         if isinstance(error, AssertionError):
             return False
         if is_lost_connection(error):
@@ -208,6 +223,13 @@ class Trial:
         if self._has_node_fault:
             return sqlstate_of(error) == SqlState.SERIALIZATION_FAILURE
         return is_injected_retry_error(error)
+
+
+def _clear_frames(error: BaseException) -> None:
+    """Drop the local variables of a kept exception, which would hold the application's connections and their locks."""
+    for member in (error, *leaves_of(error)):
+        for related in causes_of(member) + contexts_of(member):
+            traceback.clear_frames(related.__traceback__)
 
 
 async def _complete(result: object) -> None:
