@@ -191,3 +191,24 @@ def test_misuse_is_explained(world):
         world.run(world.run)
     with pytest.raises(TypeError, match="must be a function"):
         world.run([print])
+
+
+def test_async_test_is_told_what_to_do(world):
+    async def test():
+        world.run(print)
+
+    with pytest.raises(UsageError, match="a test that is not async"):
+        asyncio.run(test())
+
+
+def test_interrupt_during_the_start_of_a_thread_is_raised(world, monkeypatch):
+    starts = []
+
+    def start(thread):
+        starts.append(thread)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(scheduler.ClientThread, "start", start)
+    with pytest.raises(KeyboardInterrupt):
+        world.run(print)
+    assert len(starts) == 1

@@ -1,8 +1,11 @@
 """`explore` finds planted bugs, shrinks and explains them, and passes correct programs."""
 
 import asyncio
+import bdb
 import itertools
 import re
+import signal
+from contextlib import suppress
 
 import pytest
 from sqlalchemy import text
@@ -169,3 +172,25 @@ def test_fault_does_not_excuse_a_broken_error_handler(world, fault, message):
     assert message in str(
         failure_of(world.explore, COUNTER, [client], faults=[fault], shrink_seconds=0).error
     )
+
+
+@pytest.mark.parametrize("ending", [pytest.skip.Exception, pytest.xfail.Exception, bdb.BdbQuit])
+def test_client_can_end_the_test(world, ending):
+    def client():
+        raise ending
+
+    with pytest.raises(ending):
+        world.explore(COUNTER, [client], allow=[Exception], seeds=1)
+
+
+def test_timeout_signal_that_a_node_swallows_still_ends_the_exploration(world):
+    def in_a_node():
+        with suppress(pytest.fail.Exception):
+            signal.raise_signal(signal.SIGALRM)
+
+    previous = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("out of time"))
+    try:
+        with pytest.raises(pytest.fail.Exception, match="out of time"):
+            world.explore(lambda: world._loop.call_soon(in_a_node), [lambda: None], seeds=2)
+    finally:
+        signal.signal(signal.SIGALRM, previous)

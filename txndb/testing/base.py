@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import random
 from abc import ABC, abstractmethod
@@ -21,6 +22,7 @@ from txndb.testing.explore.plans import FAULTS, Planner
 from txndb.testing.explore.program import Function, Program
 from txndb.testing.explore.target import NodeFaults
 from txndb.testing.history import History
+from txndb.testing.interrupts import interrupts_preserved
 from txndb.testing.tap import Tap
 from txndb.tools.retryfilter import FailurePlan
 
@@ -238,8 +240,14 @@ def _clients_running() -> Iterator[None]:
     """Refuse nested runs, and restore the state of the module `random`, which is seeded for the clients."""
     if CURRENT_CLIENT.get() is not None:
         raise UsageError("a client cannot call run() or explore()")
+    if asyncio._get_running_loop() is not None:
+        raise UsageError(
+            "run() and explore() have an event loop of their own: call them from a test that is not async, "
+            "and pass them the async functions"
+        )
     state = random.getstate()
     try:
-        yield
+        with interrupts_preserved():
+            yield
     finally:
         random.setstate(state)

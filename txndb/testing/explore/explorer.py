@@ -17,6 +17,7 @@ from txndb.testing.explore.program import Program
 from txndb.testing.explore.report import describe_failure
 from txndb.testing.explore.target import Cluster
 from txndb.testing.explore.trial import Trial
+from txndb.testing.interrupts import interrupts_preserved
 
 _NOT_REPEATED: Final = (
     "The same seed did not fail in this way again. The test depends on something else, such as a real clock, "
@@ -74,8 +75,9 @@ class Explorer:
         return exploration
 
     def run(self, plan: Plan) -> Trial:
-        trial = Trial(self._cluster, self._program, plan)
-        trial.run()
+        with interrupts_preserved():
+            trial = Trial(self._cluster, self._program, plan)
+            trial.run()
         return trial
 
     def _require_empty_database(self) -> None:

@@ -34,6 +34,7 @@ from txndb.testing.explore.plans import NODE_FAULTS, Operation, Plan, draw_conne
 from txndb.testing.explore.program import Program, Step
 from txndb.testing.explore.target import Cluster
 from txndb.testing.history import Event
+from txndb.testing.interrupts import ends_the_test
 
 INVARIANT: Final = "the invariant"
 _PHASES: Final = 3
@@ -41,7 +42,7 @@ _SETTLE_S: Final = 1.0
 """The time that healed nodes get to finish the commits whose clients have left."""
 _STALE_CONNECTIONS_MAX: Final = 20
 """How often the invariant may fail on a pooled connection that a node fault has broken."""
-_NOT_THE_APPLICATIONS: Final = (UsageError, WorldError, ClientStopped, KeyboardInterrupt)
+_NOT_THE_APPLICATIONS: Final = (UsageError, WorldError, ClientStopped)
 
 
 class Trial:
@@ -89,7 +90,7 @@ class Trial:
         except asyncio.CancelledError:
             raise
         except BaseException as error:  # The exception of `pytest.fail` is no `Exception`.
-            if any(isinstance(cause, _NOT_THE_APPLICATIONS) for cause in causes_of(error)):
+            if not _is_the_applications(error):
                 raise
             self.error = error
 
@@ -187,7 +188,7 @@ class Trial:
             if self._is_over:
                 return
             history.add(client.name, f"{step.name}() raises {type(error).__name__} {sqlstate_of(error)}")
-            if not self._is_tolerated(error):
+            if not (_is_the_applications(error) and self._is_tolerated(error)):
                 raise
             (self.outcomes.unknown if may_have_committed(error) else self.outcomes.failed).append(error)
             _clear_frames(error)
@@ -223,6 +224,11 @@ class Trial:
         if self._has_node_fault:
             return sqlstate_of(error) == SqlState.SERIALIZATION_FAILURE
         return is_injected_retry_error(error)
+
+
+def _is_the_applications(error: BaseException) -> bool:
+    causes = [cause for leaf in leaves_of(error) for cause in causes_of(leaf)]
+    return not any(isinstance(cause, _NOT_THE_APPLICATIONS) or ends_the_test(cause) for cause in causes)
 
 
 def _clear_frames(error: BaseException) -> None:

@@ -77,11 +77,11 @@ class ClientThread(threading.Thread):
 
     def give_turn(self) -> None:
         """Let this thread run, and wait until its turn ends."""
-        if self.ident is None:
-            self.start()
-        else:
-            self._turn_begins.put(None)
         try:
+            if self.ident is None:
+                self.start()
+            else:
+                self._turn_begins.put(None)
             self._await_end_of_turn()
         except BaseException:
             self.is_done = self._must_stop = True
