@@ -6,6 +6,7 @@ import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from time import sleep
 
@@ -212,3 +213,31 @@ def test_interrupt_during_the_start_of_a_thread_is_raised(world, monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         world.run(print)
     assert len(starts) == 1
+
+
+def test_time_passes_while_a_client_reconnects_without_sleeping():
+    def impatient():
+        world.kill(1)
+        for _ in range(10_000):
+            with suppress(txndb.OperationalError):
+                return world.connect().execute("SELECT 1").fetchone()
+        return None
+
+    with SimulatedCluster(nodes=1) as world:
+        assert world.run(impatient, lambda: world.wait(0.1) or world.heal()) == [(1,), None]
+
+
+def test_endless_loop_is_reported_and_stopped(world, monkeypatch):
+    monkeypatch.setattr(scheduler, "BLOCKED_S", 0.5)
+    monkeypatch.setattr(scheduler, "SPINNING_S", 0.3)
+    threads = []
+
+    def polling():
+        threads.append(threading.current_thread())
+        while world.now_s:
+            pass
+
+    with pytest.raises(UsageError, match=r"(?s)endless loop.*in polling"):
+        world.run(polling)
+    threads[0].join(30)
+    assert not threads[0].is_alive()

@@ -73,6 +73,9 @@ class SimulatedDialer:
                     wire.watch(Watchdog(node, others, self._ping, self._try_last))
                 return wire
         assert failure is not None
+        await (
+            waiter.before_request()
+        )  # Time must pass, or a loop that reconnects would never see a node return.
         raise failure
 
     def _ping(self, node: int, process_id: int) -> PingResult:

@@ -11,6 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
+import ctypes
 import math
 import sys
 import threading
@@ -23,11 +24,16 @@ from typing import Final
 
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive
+from txndb.testing.clients import is_application
 from txndb.testing.errors import ClientStopped, UsageError, WorldError
 
 STEP_US: Final = 1_000
 BLOCKED_S: Final = 10.0
 """A client counts as blocked if it keeps its turn for this much real time without computing."""
+SPINNING_S: Final = 30.0
+"""A client counts as an endless loop if one turn takes this much processor time."""
+_LONG_TURN_S: Final = 0.2
+"""If a longer turn is interrupted, its client is not expected to reach the next wait by itself."""
 _IDLE_SHARE: Final = 0.02
 _STOPS_MAX: Final = 100
 """A client that swallows `ClientStopped` this often is left waiting forever."""
@@ -38,6 +44,10 @@ _SECOND_THREAD: Final = (
 _BLOCKED: Final = (
     "a client is blocked outside the simulation, so no other client can run. If it waits for a lock or a shared "
     "connection, create that in the setup or in a client. It waits here:\n"
+)
+_SPINNING: Final = (
+    "a client keeps computing without sleeping or reaching the cluster, so no virtual time passes and no other client "
+    "can run. It may be in an endless loop here:\n"
 )
 
 Condition = Callable[[], bool]
@@ -77,6 +87,7 @@ class ClientThread(threading.Thread):
 
     def give_turn(self) -> None:
         """Let this thread run, and wait until its turn ends."""
+        began_s = time.monotonic()
         try:
             if self.ident is None:
                 self.start()
@@ -86,18 +97,27 @@ class ClientThread(threading.Thread):
         except BaseException:
             self.is_done = self._must_stop = True
             self._turn_begins.put(None)
+            if self.ident and time.monotonic() - began_s > _LONG_TURN_S:
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(
+                    ctypes.c_ulong(self.ident), ctypes.py_object(ClientStopped)
+                )
             raise
 
     def _await_end_of_turn(self) -> None:
+        limit_s = time.process_time() + SPINNING_S
         while True:
             used_s = time.process_time()
             with suppress(Empty):
                 return self._turn_ends.get(timeout=BLOCKED_S)
             frame = sys._current_frames().get(self.ident or 0)
-            if frame is not None and time.process_time() - used_s < _IDLE_SHARE * BLOCKED_S:
+            is_idle = time.process_time() - used_s < _IDLE_SHARE * BLOCKED_S
+            if frame is not None and (is_idle or time.process_time() > limit_s):
                 stack = traceback.extract_stack(frame)
                 if not any(map(_is_debugger, stack)):
-                    raise UsageError(_BLOCKED + "".join(stack.format()[-4:]))
+                    shown = [line for line in stack[:-2] if is_application(line.filename)][-4:] + stack[-2:]
+                    raise UsageError(
+                        (_BLOCKED if is_idle else _SPINNING) + "".join(traceback.format_list(shown))
+                    )
 
     def stop(self) -> None:
         """Unwind this thread, by raising `ClientStopped` wherever it waits."""
