@@ -1,6 +1,7 @@
 """Ordinary functions run as concurrent clients of a simulated cluster."""
 
 import asyncio
+import gc
 import queue
 import random
 import threading
@@ -241,3 +242,37 @@ def test_endless_loop_is_reported_and_stopped(world, monkeypatch):
         world.run(polling)
     threads[0].join(30)
     assert not threads[0].is_alive()
+
+
+def test_garbage_collector_does_not_change_a_run():
+    def forgetful():
+        cycle = [world.connect()]
+        cycle.append(cycle)
+        cycle[0].execute(INCREMENT)
+
+    thresholds = gc.get_threshold()
+    ends_s = set()
+    try:
+        for threshold in (700, 10**8):
+            gc.set_threshold(threshold)
+            with SimulatedCluster(nodes=1, compatibility="postgres18") as world:
+                world.connect(autocommit=True).execute("CREATE TABLE counter AS SELECT 0 AS n")
+                world.run(forgetful, forgetful, timeout=3)
+                ends_s.add(world.now_s)
+    finally:
+        gc.set_threshold(*thresholds)
+    assert len(ends_s) == 1
+
+
+def test_clocks_continue_in_the_next_run(world):
+    def now_after(seconds):
+        world.wait(seconds)
+        return time.monotonic()
+
+    (first,) = world.run(partial(now_after, 3))
+    assert 0 < world.run(partial(now_after, 0))[0] - first < 0.1
+
+
+def test_real_lock_is_still_a_lock_for_a_client(world):
+    lock = threading.Lock()
+    assert world.run(lambda: isinstance(lock, threading.Lock)) == [True]

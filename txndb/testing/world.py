@@ -321,7 +321,7 @@ class SimulatedCluster(Cluster):
                 return runner.run(main())
 
         result: Future[T] = Future()
-        with virtual_stdlib(self._scheduler):
+        with virtual_stdlib():
             limit_s = timeout_s + READY_BOUND_US / 1e6
             self._scheduler.run(partial(copy_context().run, fulfill, result, run_loop), limit_s)
         return result.result()

@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 import ctypes
+import gc
 import math
 import sys
 import threading
@@ -19,6 +20,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final
 
@@ -35,6 +37,8 @@ SPINNING_S: Final = 30.0
 _LONG_TURN_S: Final = 0.2
 """If a longer turn is interrupted, its client is not expected to reach the next wait by itself."""
 _IDLE_SHARE: Final = 0.02
+_YOUNG_COLLECTION_STEPS: Final = 1_000
+_FULL_COLLECTION_STEPS: Final = 10_000
 _STOPS_MAX: Final = 100
 """A client that swallows `ClientStopped` this often is left waiting forever."""
 _SECOND_THREAD: Final = (
@@ -132,6 +136,24 @@ def _is_debugger(frame: traceback.FrameSummary) -> bool:
     return frame.filename.endswith("bdb.py") or "pydevd" in frame.filename
 
 
+@contextmanager
+def _no_automatic_collections() -> Iterator[None]:
+    """Suspend the garbage collector. It closes forgotten connections, so its timing must depend only on the seed."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        gc.collect(0)
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _collect_garbage(steps: int) -> None:
+    """Run as a client, because the finalizer of a pooled connection sends a ROLLBACK."""
+    gc.collect(0 if steps % _FULL_COLLECTION_STEPS else 2)
+
+
 class _Local(threading.local):
     client: ClientThread | None = None
 
@@ -206,7 +228,8 @@ class Scheduler:
     def run(self, main: Callable[[], None], limit_s: float) -> None:
         """Run `main` as a client until it returns, and then stop the clients that it has started."""
         end_s = self.now_s + limit_s
-        with self.exclusive():
+        steps = 0
+        with self.exclusive(), _no_automatic_collections():
             first = ClientThread(self, main)
             self._threads = [first]
             try:
@@ -215,6 +238,9 @@ class Scheduler:
                         raise TimeoutError(
                             "an asyncio client blocks its event loop, or ignores its cancellation"
                         )
+                    steps += 1
+                    if steps % _YOUNG_COLLECTION_STEPS == 0:
+                        self.start_thread(partial(_collect_garbage, steps))
                     self._give_turns()
                     self._advance(STEP_US)
             finally:

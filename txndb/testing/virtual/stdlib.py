@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import ModuleType
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from txndb.testing.virtual.scheduler import Scheduler, current_scheduler
 
@@ -22,7 +23,6 @@ _NAMES: Final = frozenset(
     ("sleep", "monotonic", "perf_counter", "time", "_time", "Lock", "RLock", "_allocate_lock")
 )
 """The names under which modules hold the replaced functions. Conditions and queues wait through `_allocate_lock`."""
-_CLOCKS: Final = (time.monotonic, time.perf_counter, time.time)
 _REAL_SLEEP: Final = time.sleep
 _REAL_LOCK: Final = threading.Lock
 _REAL_RLOCK: Final = threading.RLock
@@ -32,13 +32,20 @@ _REAL_ALLOCATE_LOCK: Final = vars(threading)["_allocate_lock"]
 class _Clock:
     """A clock that starts near the real one. Its offset is a whole number, so that rounding repeats with the seed."""
 
-    def __init__(self, real: Callable[[], float], scheduler: Scheduler) -> None:
+    def __init__(self, real: Callable[[], float]) -> None:
         self._real = real
-        self._offset_s = math.ceil(real() - scheduler.now_s)
+        self._offsets_s: WeakKeyDictionary[Scheduler, int] = WeakKeyDictionary()
 
     def __call__(self) -> float:
         scheduler = current_scheduler()
-        return self._real() if scheduler is None else self._offset_s + scheduler.now_s
+        if scheduler is None:
+            return self._real()
+        if scheduler not in self._offsets_s:
+            self._offsets_s[scheduler] = math.ceil(self._real() - scheduler.now_s)
+        return self._offsets_s[scheduler] + scheduler.now_s
+
+
+_CLOCKS: Final = {id(real): _Clock(real) for real in (time.monotonic, time.perf_counter, time.time)}
 
 
 def _sleep(seconds: float) -> None:
@@ -49,7 +56,14 @@ def _sleep(seconds: float) -> None:
         scheduler.sleep_us(math.ceil(seconds * 1e6))
 
 
-class _Lock:
+class _LockType(type):
+    """Keeps `isinstance(lock, threading.Lock)` true for real locks. Python allows that test since 3.13."""
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return type(instance) in (cls, type(_REAL_LOCK()))
+
+
+class _Lock(metaclass=_LockType):
     """A `threading.Lock` for which a client waits in virtual time."""
 
     def __new__(cls) -> Any:
@@ -82,13 +96,12 @@ def _new_rlock() -> object:
 
 
 @contextmanager
-def virtual_stdlib(scheduler: Scheduler) -> Iterator[None]:
+def virtual_stdlib() -> Iterator[None]:
     """Replace the functions in all modules, including those that have imported them by name."""
     replacements: dict[int, object] = {
-        **{id(clock): _Clock(clock, scheduler) for clock in _CLOCKS},
-        id(_REAL_SLEEP): staticmethod(
-            _sleep
-        ),  # Like a built-in function, it must not become a method in a class.
+        **_CLOCKS,
+        # Like a built-in function, it must not become a method in a class.
+        id(_REAL_SLEEP): staticmethod(_sleep),
         id(_REAL_LOCK): _Lock,
         id(_REAL_ALLOCATE_LOCK): _Lock,
         id(_REAL_RLOCK): _new_rlock,
