@@ -76,3 +76,8 @@ def test_pipeline_gets_injected_errors_before_its_sync(cluster):
 
     cluster.force_retry_errors(1)
     assert cluster.run(client, timeout=20) == [(2,)]
+
+
+def test_dropped_connection_of_a_client_releases_its_locks(cluster):
+    clients = [lambda: increment(cluster.connect())]
+    assert cluster.explore(COUNTER, clients, faults=[], seeds=1, timeout=20, shrink_seconds=0).ok == 3

@@ -17,6 +17,7 @@ import asyncio
 import signal
 import threading
 import time
+import weakref
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -154,11 +155,11 @@ class RealCluster(Cluster):
         """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
         node if its own is lost. Closing the cluster closes it too. The keywords are those of `txndb.connect`.
         """
-        return Connection(finish(self._open_at(node, BLOCKING, arguments)))
+        return _wrap(Connection, finish(self._open_at(node, BLOCKING, arguments)))
 
     async def connect_async(self, node: int = 0, **arguments: Any) -> aio.Connection:
         """Open a connection as `connect` does, for asyncio."""
-        return aio.Connection(await self._open_at(node, AsyncioWaiter(), arguments))
+        return _wrap(aio.Connection, await self._open_at(node, AsyncioWaiter(), arguments))
 
     def wait(self, seconds: float) -> None:
         """Let real time pass."""
@@ -340,6 +341,18 @@ class RealCluster(Cluster):
     def _note(self, text: str) -> None:
         self.story.append(f"{self.now_s:8.3f} {text}")
         self.history.add("", text)
+
+
+def _wrap(connection_class: Callable[[ProtocolSession], T], session: ProtocolSession) -> T:
+    """Return a connection. If a client drops it, it releases its locks, although the cluster keeps the session."""
+
+    def hang_up() -> None:
+        session.wire.close()
+
+    connection = connection_class(session)
+    if CURRENT_CLIENT.get() is not None:
+        weakref.finalize(connection, hang_up)
+    return connection
 
 
 def faketime_library() -> Path | None:
