@@ -194,3 +194,8 @@ def test_timeout_signal_that_a_node_swallows_still_ends_the_exploration(world):
             world.explore(lambda: world._loop.call_soon(in_a_node), [lambda: None], seeds=2)
     finally:
         signal.signal(signal.SIGALRM, previous)
+
+
+def test_operations_that_never_began_are_left_out(world):
+    report = str(failure_of(world.explore, COUNTER, [lambda: 1 / 0], faults=[], shrink_seconds=600))
+    assert "shrunk to 1 client, 1 operation" in report

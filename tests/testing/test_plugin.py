@@ -97,3 +97,10 @@ def test_marker_configures_the_nodes_and_warns_of_unknown_arguments(tmp_path: Pa
     assert "1 passed, 1 warning, 1 error" in output, output
     assert "the marker txndb ignores mode" in output
     assert "the nodes cannot start with --set txndb.compatibility=postgres81" in output
+
+
+def test_repeat_command_works_in_the_directory_of_the_run(tmp_path: Path) -> None:
+    (tmp_path / "pytest.ini").touch()
+    (tmp_path / "tests").mkdir()
+    output = run_pytest(tmp_path / "tests", tests="def test_it(txndb_world): assert False")
+    assert 'repeat with: pytest "test_it.py::test_it"' in output

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Generator, Iterator, Sequence
+from os.path import relpath
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
@@ -136,7 +137,9 @@ def pytest_runtest_makereport(
     """Add the command that reproduces a failed test, and the cluster's recent events, to its report."""
     report = yield
     if report.failed and _SEED in item.stash:
-        lines = [f'repeat with: pytest "{item.nodeid}" --txndb-seed={item.stash[_SEED]}']
+        path = relpath(item.path, item.config.invocation_params.dir)
+        test = f"{path}::{item.nodeid.partition('::')[2]}"
+        lines = [f'repeat with: pytest "{test}" --txndb-seed={item.stash[_SEED]}']
         if not (call.excinfo and call.excinfo.errisinstance(ExplorationError)):  # That has its own history.
             story = item.stash[_STORY] if _STORY in item.stash else _story_so_far(item)
             lines += story

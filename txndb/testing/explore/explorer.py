@@ -117,6 +117,8 @@ class _Shrinker:
         previous = None
         while self.smallest is not previous:
             previous = self.smallest
+            if len(previous.started) < len(previous.plan.operations):
+                self._still_fails(previous.started)
             self.remove_faults()
             self._remove_clients()
             minimize(self.smallest.started, self._still_fails)
