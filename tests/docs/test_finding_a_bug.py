@@ -44,3 +44,17 @@ def test_django_example_passes_and_reports_a_planted_bug(tmp_path, method):
         assert "ERROR 23505" in output and "[test_it.py:" in output and "connection 1" not in output, output
     else:
         assert "1 passed in" in output, output
+
+
+@pytest.mark.process
+def test_django_example_passes_if_django_is_configured_already(tmp_path):
+    pytest.importorskip("rocksdict")
+    example = python_blocks("guides/testing-your-application.md")[0]
+    example = example.replace("txndb_cluster.django_database", '{"ENGINE": "django.db.backends.sqlite3"}')
+    example = example.replace("seeds=2", "seeds=1, faults=[]").replace(
+        "    txndb_cluster.explore(",
+        '    with mock.patch.dict(settings.DATABASES["default"], txndb_cluster.django_database):\n'
+        "        txndb_cluster.explore(",
+    )
+    output = run_pytest(tmp_path, tests=f"from unittest import mock\n{example}")
+    assert "1 passed in" in output, output
