@@ -199,3 +199,8 @@ def test_timeout_signal_that_a_node_swallows_still_ends_the_exploration(world):
 def test_operations_that_never_began_are_left_out(world):
     report = str(failure_of(world.explore, COUNTER, [lambda: 1 / 0], faults=[], shrink_seconds=600))
     assert "shrunk to 1 client, 1 operation" in report
+
+
+def test_cluster_of_a_seed_takes_little_memory_for_its_disks(world):
+    world.reset(1)
+    assert sum(size for host in world._hosts for size in host.disk.sizes().values()) < 6 << 20

@@ -36,6 +36,7 @@ from txndb.client.connection import Connection
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
+from txndb.cluster.options import RaftOptions
 from txndb.server.pg.listener import PgServer
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.host import Machinery, SimHost
@@ -63,6 +64,8 @@ T = TypeVar("T")
 READY_BOUND_US: Final = 60_000_000
 ERROR_BOUND_US: Final = 5_000
 """The default clock error bound, which a `skew` should stay within."""
+_EXPLORING_RAFT: Final = RaftOptions(reserve_bytes=1 << 20)
+"""The log's usual reserve is most of a cluster's memory, and the clusters of many seeds await the garbage collector."""
 _EARLIER_CLUSTER: Final = (
     "this connection was opened before the current seed, which has a new cluster: open connections and pools in the "
     "setup or in a client, or get an engine from the cluster's create_engine()"
@@ -110,9 +113,9 @@ class SimulatedCluster(Cluster):
         self._node_count = nodes
         self._error_bound_us = error_bound_us
         self._settings = NodeSettings(compatibility, settings, limits)
-        self._boot(seed, real_periods=False)
+        self._boot(seed, RaftOptions(), real_periods=False)
 
-    def _boot(self, seed: int, *, real_periods: bool) -> None:
+    def _boot(self, seed: int, raft: RaftOptions, *, real_periods: bool) -> None:
         self._loop = VirtualLoop()
         self._scheduler = Scheduler(self._loop, seed)
         self._trace = _FaultTrace(self.history)
@@ -125,6 +128,7 @@ class SimulatedCluster(Cluster):
             seed=seed,
             machines=self._node_count,
             clock=ClockOptions(error_bound_us=self._error_bound_us),
+            raft=raft,
             real_periods=real_periods,
             settings=self._settings.defaults,
             limits=self._settings.limits,
@@ -333,7 +337,7 @@ class SimulatedCluster(Cluster):
         self._scheduler.refusal = _EARLIER_CLUSTER
         self.close()
         self._empty_pools()
-        self._boot(seed, real_periods=True)
+        self._boot(seed, _EXPLORING_RAFT, real_periods=True)
         return SimulatedFaults(self._hosts, self._scheduler)
 
     def _connect_args(self) -> dict[str, Any]:
