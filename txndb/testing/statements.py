@@ -12,7 +12,7 @@ from txndb.pgwire import frontend
 
 ROWS_SHOWN: Final = 3
 _VALUE_BYTES_SHOWN: Final = 40
-_PLACEHOLDER_OR_STRING: Final = re.compile(r"\$(\d+)|'[^']*'")
+_PLACEHOLDER_OR_STRING: Final = re.compile(r"\$(\d{1,5})|'[^']*'")
 _NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?")
 _BINARY_LAYOUTS: Final = {16: "!?", 20: "!q", 21: "!h", 23: "!i", 700: "!f", 701: "!d"}
 """The binary formats of booleans, integers and floats, by the type's oid."""

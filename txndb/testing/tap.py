@@ -138,7 +138,7 @@ class Tap(RetryFilter):
                 self._is_in_transaction = True
             elif _ROLLS_BACK.match(command):
                 self._is_in_transaction = False
-            elif (_COMMITS if self._is_in_transaction else _WRITES).match(command):
+            elif _COMMITS.match(command) if self._is_in_transaction else _WRITES.match(command):
                 commits = True
                 self._is_in_transaction = False
         return commits
