@@ -44,6 +44,8 @@ class RetryPolicy:
         self._failures += 1
         if self._failures >= self._attempts or not isinstance(error, Error):
             return False
+        if error.sqlstate == SqlState.IN_FAILED_SQL_TRANSACTION:
+            error = _error_being_handled(error)
         return error.retryable or error.sqlstate in (
             SqlState.CONNECTION_FAILURE,
             SqlState.CONNECTION_DOES_NOT_EXIST,
@@ -55,6 +57,19 @@ class RetryPolicy:
         conflicting transactions do not retry at the same moment.
         """
         return min(PAUSE_MAX_S, PAUSE_FIRST_S * (1 << min(self._failures, 30))) * random.random()
+
+
+def _error_being_handled(error: Error) -> Error:
+    """Return the error that had failed the transaction, if `error` was raised in its handler, or else `error`.
+
+    ROLLBACK TO SAVEPOINT cannot rescue an aborted transaction (rule K7), so a nested block replaces 40001 by 25P02.
+    """
+    earlier = error.__context__
+    while earlier is not None:
+        if isinstance(earlier, Error) and earlier.sqlstate != error.sqlstate:
+            return earlier
+        earlier = earlier.__context__
+    return error
 
 
 @contextlib.contextmanager
