@@ -1,11 +1,14 @@
-"""Warns when a program assigns a new attribute to a connection, and probably expects the driver to act on it."""
+"""Lets a program keep its own attributes on a connection, and warns if it probably expects the driver to act on one."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final, Generic, TypeVar
 
 from txndb.client.errors import warn
+
+T = TypeVar("T")
 
 _SETTABLE: Final = ("autocommit", "isolation_level", "read_only", "deferrable", "row_factory")
 _SIMILARITY_MIN: Final = 0.85
@@ -18,6 +21,17 @@ _ADVICE: Final = {
     "prepare_threshold": "the driver decides which statements to prepare",
     "prepared_max": "the driver decides which statements to prepare",
 }
+
+
+class ReplaceableProperty(Generic[T]):
+    """A property that an assignment hides, because older programs may use its name for an attribute of their own."""
+
+    def __init__(self, getter: Callable[[Any], T]) -> None:
+        self._getter = getter
+        self.__doc__ = getter.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> T:
+        return self if instance is None else self._getter(instance)  # type: ignore[return-value]
 
 
 def check_new_attribute(name: str) -> None:

@@ -6,7 +6,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from txndb.client import errors
-from txndb.client.attributes import check_new_attribute
+from txndb.client.attributes import ReplaceableProperty, check_new_attribute
 from txndb.client.blocks import OpenBlocks
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
@@ -135,9 +135,9 @@ class ConnectionState:
     def row_factory(self, factory: RowFactory | None) -> None:
         self._row_format = row_format_of(factory)
 
-    @property
+    @ReplaceableProperty
     def protocol_session(self) -> ProtocolSession:
-        """The session beneath this connection, for the driver's own retries and SQLAlchemy dialect."""
+        """The session beneath this connection."""
         return self._session
 
     @property
@@ -150,7 +150,7 @@ class ConnectionState:
         """Whether the connection to the server was lost during a transaction. Statements fail until `rollback`."""
         return self._session.lost
 
-    @property
+    @ReplaceableProperty
     def broken(self) -> bool:
         """Whether there is no connection to a server at present."""
         return self._session.wire.closed
@@ -190,3 +190,8 @@ class ConnectionState:
     def must_be_open(self) -> None:
         """Raise `InterfaceError` if `close` was called."""
         self._session.must_be_open()
+
+
+def session_of(connection: ConnectionState) -> ProtocolSession:
+    """Return the session beneath a connection, even if the program has replaced `protocol_session`."""
+    return connection._session

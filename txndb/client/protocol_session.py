@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
@@ -124,6 +125,7 @@ class ProtocolSession:
         self.modes = TransactionModes(autocommit=connect_options.autocommit)
         self.ended_count = 0
         """The number of calls of `commit` and `rollback`."""
+        self.cursor_numbers = itertools.count(1)
         self.closed = False
         self.lost = False
         self.reconnects = True
@@ -176,9 +178,8 @@ class ProtocolSession:
             return
         try:
             if commit:
-                self.modes.record_command(
-                    "COMMIT"
-                )  # A `with` block does not show that a transaction was expected.
+                # A `with` block does not show that a transaction was expected.
+                self.modes.record_command("COMMIT")
                 await self.commit()
             elif not self.wire.closed:
                 # An inherited connection must not replace the exception, such as SystemExit, that ends a child.
@@ -218,6 +219,18 @@ class ProtocolSession:
         if self.wire.closed:
             return "E" if self.lost else "I"
         return self.wire.status
+
+    @property
+    def autocommit(self) -> bool:
+        return self.modes.autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool) -> None:
+        self.modes.set_autocommit(value)
+
+    def begin_with(self, modes: str) -> None:
+        """Send these words, such as "READ ONLY", with each BEGIN, until one of `self.modes` is set again."""
+        self.modes.begin_message = frontend.query(f"BEGIN {modes}".rstrip())
 
     async def begin(self) -> None:
         """Begin a transaction now, also under autocommit."""

@@ -53,9 +53,9 @@ class NodeReport(msgspec.Struct, frozen=True):
     """The total size of the ranges that the node leads."""
     clock_error_us: int | None = None
     """The error that the node's commits wait for, or None from a release that does not report it."""
-    warnings: list[str] = []
     clock_source: str = ""
     commit_wait_share: float | None = None
+    warnings: list[str] = []
 
 
 class _Figure(NamedTuple):

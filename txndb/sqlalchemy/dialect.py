@@ -6,7 +6,6 @@ blocking dialect works with any `txndb.Connection`, because an engine's `creator
 
 from __future__ import annotations
 
-import itertools
 import threading
 from collections.abc import Callable
 from typing import Any, Final
@@ -17,6 +16,7 @@ from sqlalchemy.engine import URL, Engine
 
 import txndb
 from txndb.aio.waiting import AsyncioWaiter
+from txndb.client.connection_state import session_of
 from txndb.client.dial import Dialer
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.routing import dialer_for
@@ -27,8 +27,8 @@ from txndb.sqlalchemy.connections import (
     AwaitingConnection,
     PooledConnection,
     PooledCursor,
-    StreamingCursor,
     await_,
+    new_streaming_cursor,
 )
 from txndb.sqlalchemy.urls import arguments_of
 
@@ -66,8 +66,7 @@ class _ExecutionContext(PGExecutionContext):
 
     def create_server_side_cursor(self) -> Any:
         connection: Any = self._dbapi_connection.dbapi_connection
-        numbers = self._dbapi_connection.info.setdefault("txndb_cursor_numbers", itertools.count(1))
-        return StreamingCursor(connection, f"txndb_cursor_{next(numbers)}")
+        return new_streaming_cursor(connection)
 
 
 class TxndbDialect(PGDialect):
@@ -112,17 +111,10 @@ class TxndbDialect(PGDialect):
         return await ProtocolSession.open(dialer, waiter, options)
 
     async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
-        open_session = arguments.pop(
-            "open_session", self._open_session
-        )  # A test cluster opens its own sessions.
+        # A test cluster opens its own sessions.
+        open_session = arguments.pop("open_session", self._open_session)
         target, options = read_arguments(**arguments)
         session: ProtocolSession = await open_session(target, waiter, options)
-        if (deserialize := self._json_deserializer) is not None:
-            for oid in _JSON_OIDS:
-                session.loaders.register(oid, lambda raw: deserialize(raw.decode()))
-        if self._native_inet_types is False:
-            for oid in _NETWORK_OIDS:
-                session.loaders.register(oid, bytes.decode)
         return session
 
     def on_connect(self) -> Callable[[Any], None]:
@@ -137,7 +129,7 @@ class TxndbDialect(PGDialect):
                 connection.loaders.register(oid, bytes.decode)
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
-        return isinstance(e, txndb.Error) and connection is not None and bool(connection.broken)
+        return isinstance(e, txndb.Error) and connection is not None and session_of(connection).wire.closed
 
     def do_ping(self, dbapi_connection: Any) -> bool:
         autocommit = dbapi_connection.autocommit
@@ -168,18 +160,18 @@ class TxndbDialect(PGDialect):
         return bool(dbapi_conn.autocommit)
 
     def set_readonly(self, connection: Any, value: bool) -> None:
-        connection.protocol_session.modes.set_read_only(value or None)
+        session_of(connection).modes.set_read_only(value or None)
         if value and connection.in_transaction:  # A handler of the pool's events has left a transaction open.
             connection.execute("SET TRANSACTION READ ONLY")
 
     def get_readonly(self, connection: Any) -> bool:
-        return bool(connection.read_only)
+        return session_of(connection).modes.clauses.get("access") == "READ ONLY"
 
     def set_deferrable(self, connection: Any, value: bool) -> None:
-        connection.protocol_session.modes.set_deferrable(value or None)
+        session_of(connection).modes.set_deferrable(value or None)
 
     def get_deferrable(self, connection: Any) -> bool:
-        return bool(connection.deferrable)
+        return session_of(connection).modes.clauses.get("deferrable") == "DEFERRABLE"
 
 
 class AsyncTxndbDialect(TxndbDialect):
