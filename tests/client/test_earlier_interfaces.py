@@ -54,3 +54,9 @@ def test_program_keeps_its_own_attribute_under_a_newer_name(embedded, name):
         with pytest.raises(sa.exc.DBAPIError) as caught:
             wrapped.exec_driver_sql("SELECT 1 / 0")
         assert not caught.value.connection_invalidated
+
+
+def test_program_keeps_its_own_attribute_on_a_cursor(embedded):
+    cursor = embedded().execute("SELECT 1")
+    cursor.pgresult = cursor.fetchall()
+    assert cursor.pgresult == [(1,)]

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from txndb.client import dataframes
+from txndb.client.attributes import ReplaceableProperty
 from txndb.client.errors import InterfaceError, ProgrammingError
 from txndb.client.handover import HandedRows
 from txndb.client.loading import Loaders, load_row, load_rows, precision_and_scale
@@ -95,7 +96,7 @@ class Results(Generic[C]):
             self._description = tuple(map(_describe, self._columns))
         return self._description
 
-    @property
+    @ReplaceableProperty
     def pgresult(self) -> ResultHeader | None:
         """The columns of the result set, for the factories in `psycopg.rows`."""
         return None if self._columns is None else ResultHeader(self._columns)
