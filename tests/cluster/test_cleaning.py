@@ -82,3 +82,14 @@ def test_temporary_tables_go_when_their_node_is_removed_and_not_while_it_is_only
     world.sql("ALTER NODE 4 DECOMMISSION")
     world.until(lambda: world.sql(query) == [("own",)], step_s=1)
     world.sql("DROP ROLE visitor")
+
+
+def test_currval_survives_a_drop_that_is_rolled_back_to_a_savepoint():
+    world = LeaseWorld()
+    session = world.connect(1)
+    world.execute(
+        session, "BEGIN", "CREATE SEQUENCE s", "SELECT nextval('s')", "SAVEPOINT p", "DROP SEQUENCE s"
+    )
+    for number in range(40):
+        world.execute(session, f"CREATE SEQUENCE s{number}", f"SELECT nextval('s{number}')")
+    assert world.execute(session, "ROLLBACK TO p", "SELECT currval('s')") == [(1,)]

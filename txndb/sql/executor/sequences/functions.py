@@ -169,7 +169,7 @@ class SequenceState:
         running = self._info.running
         if running is None or running.catalog_use.base is None or running.catalog_use.catalog is None:
             return
-        catalogs = running.catalog_use.base, running.catalog_use.catalog
+        catalogs = running.catalog_use.reachable_catalogs()
         self.current = {
             key: value
             for key, value in self.current.items()

@@ -615,6 +615,11 @@ class CatalogUse:
             assert self.base is not None
             self.lease.is_private = is_private(self.base, catalog, temporary_schema)
 
+    def reachable_catalogs(self) -> list[Catalog]:
+        """Return the transaction's catalog, and those to which a rollback can return it."""
+        catalogs = self.catalog, self.base, *(mark.catalog for mark in self._savepoints)
+        return [catalog for catalog in catalogs if catalog is not None]
+
     def changes(self) -> Iterable[tuple[Descriptor | None, Descriptor | None]]:
         """Return each descriptor that the transaction's DDL has changed, as it was before and as it is now."""
         assert self.base is not None and self.catalog is not None
