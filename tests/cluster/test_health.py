@@ -170,3 +170,14 @@ def test_idle_node_knows_recent_roles_for_logins_without_a_quorum():
     for number in (2, 3):
         find = world.node(number).sql.find_last_known_login
         assert world.run(find("added")) and not world.run(find("dropped"))
+
+
+def test_incomplete_machines_serve_if_the_only_complete_one_is_full():
+    world = LeaseWorld(started=6, machines=6, localities=[f"{TIER}={name}" for name in "abcabc"])
+    world.hosts[3].kill()
+    world.hosts[4].kill()
+    for number in (3, 6):
+        set_free_space(world, number, 200_000)
+    world.wait(6)
+    reasons = [Siblings(world.node(number), dict).why_not_serving() for number in (1, 2, 3)]
+    assert reasons == ["", "", "the disk is full"]

@@ -222,14 +222,16 @@ class Health:
             return clock_problem
         if self._collations.has_better_peer():
             return _WARNINGS["collations"]
-        if not self._node.store.capacity.has_room and self._has_available_peer():
+        if not self._node.store.capacity.has_room and self.available_peers():
             return "the disk is full"
         return ""
 
-    def _has_available_peer(self) -> bool:
-        """Return whether another node answers, has room, trusts its clock and is not stopping."""
+    def available_peers(self) -> set[NodeId]:
+        """Return the other nodes that answer, have room, trust their clocks and are not stopping."""
         reports = self._store_pool.reports
-        return any(peer in reports and reports[peer].available for peer in self.present() - {self._node.node})
+        return {
+            peer for peer in self.present() - {self._node.node} if peer in reports and reports[peer].available
+        }
 
     def warnings(self) -> list[str]:
         """Return the problems that need an operator although the node serves. They name no objects, because the health

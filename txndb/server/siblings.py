@@ -44,10 +44,10 @@ class Siblings:
         """Return the reason why this node or another node on this machine is unavailable, or "" if there is none."""
         if why := self._node.health.why_not_serving():
             return why
-        present = self._node.health.present()
+        available = self._node.health.available_peers()
         members = self._node.all_members()
         machines = set(map(machine_of_member, members))
-        incomplete = {machine_of_member(member) for member in members if member.node not in present}
+        incomplete = {machine_of_member(member) for member in members if member.node not in available}
         if len(machines) > 1 and incomplete == machines:  # A load balancer would have no machine left.
             return ""
         return next(iter(self._describe_missing()), "")
