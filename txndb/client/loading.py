@@ -212,6 +212,9 @@ def load_rows(loaders: Sequence[Load], rows: list[list[bytes | None]]) -> list[t
 
 
 def _load_column(load: Load, column: list[Any]) -> Iterable[Any]:
+    if load is int or load is float:
+        with suppress(TypeError):  # Both refuse a NULL, which saves looking for one.
+            return list(map(load, column))
     if not all(column):
         return [None if raw is None else load(raw) for raw in column]
     if load is bytes.decode and len(column[0]) <= _JOINED_TEXT_BYTES_MAX:

@@ -380,11 +380,11 @@ _unpack_row_start: Final = struct.Struct("!BIHi").unpack_from
 def _data_rows(data: bytes, start: int, length_max: int) -> tuple[BackendMessage, int]:
     """The `RunDecoder` of rows, in which a client spends most of its time. It leaves errors to `_data_row`."""
     rows: list[list[bytes | None]] = []
-    end = len(data)
+    end = min(len(data), start + 1 + length_max)  # No row that ends by here is too long.
     try:
         while True:
             kind, length, count, size = _unpack_row_start(data, start)
-            if kind != _DATA_ROW or length > length_max or not count:
+            if kind != _DATA_ROW or not count:
                 return DataRows(rows), start
             at = start + 11
             values: list[bytes | None] = []
