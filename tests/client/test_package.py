@@ -60,3 +60,34 @@ assert before == (gc.isenabled(), gc.get_freeze_count() > 0)
 assert "txndb.server.main" not in sys.modules and "numpy" not in sys.modules
 """
     subprocess.run([sys.executable, "-c", program], timeout=60, check=True)
+
+
+def test_embedded_database_imports_rare_subsystems_on_first_use() -> None:
+    program = """
+import sys, txndb
+from concurrent.futures import ThreadPoolExecutor
+from txndb.client.embedded_dialer import DEFERRED_MODULES
+
+def run(*statements):
+    with txndb.connect(autocommit=True) as conn:
+        for sql in ("CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, 'a')", *statements):
+            conn.execute(sql)
+
+run("SELECT * FROM t")
+assert not (early := sys.modules.keys() & {"regex", *DEFERRED_MODULES}), early
+rare = "EXPLAIN TABLE t", "SELECT v ~ 'a+' FROM t", "SHOW SCHEDULES", "CREATE INDEX CONCURRENTLY ON t (v)"
+with ThreadPoolExecutor() as pool:
+    list(pool.map(run, rare * 2))
+for name in DEFERRED_MODULES:
+    __import__(name)
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=60, check=True)
+
+
+def test_server_defers_no_subsystem() -> None:
+    program = """
+import sys, txndb.cluster.node, txndb.server.pg.listener
+from txndb.client.embedded_dialer import DEFERRED_MODULES
+assert sys.modules.keys() >= set(DEFERRED_MODULES)
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=60, check=True)

@@ -26,6 +26,7 @@ from txndb.errors import TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.host import platform
 from txndb.host.collector import collector_paused
+from txndb.host.deferred_modules import defer_import
 
 RELEASE_WAIT_S: Final = 5.0
 _NODE_MODULES: Final = (
@@ -42,6 +43,26 @@ _NODE_MODULES: Final = (
     "txndb.server.pg.listener",
 )
 """The lower layers come first. In deeply nested imports, CPython maps and unmaps stack memory thousands of times."""
+DEFERRED_MODULES: Final = (
+    "txndb.cluster.feed.walsender",
+    "txndb.sql.backup.template",
+    "txndb.sql.columnar.exchanges",
+    "txndb.sql.columnar.plan_shapes",
+    "txndb.sql.columnar.queries",
+    "txndb.sql.commands.backup",
+    "txndb.sql.commands.copy.run",
+    "txndb.sql.commands.explain",
+    "txndb.sql.commands.inspect",
+    "txndb.sql.commands.schedules",
+    "txndb.sql.commands.subscriptions.statements",
+    "txndb.sql.workers.backup_job",
+    "txndb.sql.workers.concurrent_index",
+    "txndb.sql.workers.restore_job",
+    "txndb.sql.workers.scheduled_jobs",
+    "txndb.sql.workers.subscriptions.worker",
+    "txndb.text.regex",
+)
+"""The entries to subsystems that few programs use. A server imports them at its start, so they never stall it."""
 
 
 class EmbeddedNode(Protocol):
@@ -55,6 +76,8 @@ class EmbeddedNode(Protocol):
 def _import_node() -> None:
     """Import the modules of a node. Garbage collections would add a sixth to the time that this takes."""
     with collector_paused():
+        for name in DEFERRED_MODULES:
+            defer_import(name)
         for name in _NODE_MODULES:
             importlib.import_module(name)
 

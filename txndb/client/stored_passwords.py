@@ -15,9 +15,10 @@ from typing import Final, NamedTuple
 from txndb.client.errors import warn
 from txndb.client.target import Target
 from txndb.host.platform import WINDOWS
+from txndb.text.deferred_pattern import DeferredPattern
 
 _FIELD: Final = r"((?:\\.?|[^:\\])*+)"
-_ENTRY: Final = re.compile(":".join([_FIELD] * 5))
+_ENTRY: Final = DeferredPattern(":".join([_FIELD] * 5))
 _ESCAPE: Final = re.compile(r"\\(.)")
 _DEFAULT_SOCKET_DIRECTORIES: Final = ("/tmp", "/run/postgresql", "/var/run/postgresql")
 """The defaults of libpq's common builds, which the host `localhost` also stands for."""

@@ -33,12 +33,9 @@ from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.services import SqlServices
 from txndb.sql.startup import open_job_session, open_maintenance_session
-from txndb.sql.workers.backup_job import BackupDetails, resume_backup
-from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes
+from txndb.sql.workers import backup_job, concurrent_index, restore_job, scheduled_jobs
 from txndb.sql.workers.job_runner import LocationDetails, attending, has_jobs, run_claimed
-from txndb.sql.workers.restore_job import RestoreDetails, resume_restore
-from txndb.sql.workers.scheduled_jobs import start_scheduled_job
-from txndb.sql.workers.subscriptions.worker import Worker
+from txndb.sql.workers.subscriptions import worker
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
 """How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then
@@ -105,7 +102,7 @@ class JobAdopter:
         now_us = self._services.wall_us()
         if schedule.is_due(now_us):
             self._poll_within(self._busy_poll_us)
-            self._start(schedule.id, partial(start_scheduled_job, self._services, schedule.id))
+            self._start(schedule.id, partial(scheduled_jobs.start_scheduled_job, self._services, schedule.id))
         elif not schedule.is_paused:
             self._poll_within(schedule.next_run_us - now_us)
 
@@ -173,7 +170,7 @@ class JobAdopter:
                 services.statements.log(
                     f"this node took over subscription job {claim.id}, starting run {claim.run}"
                 )
-                await Worker(session, claim).run()
+                await worker.Worker(session, claim).run()
         finally:
             self._subscription_count -= 1
             await session.close()
@@ -199,12 +196,18 @@ async def _resume(session: Session, claim: Claim) -> None:
         jobs = session.services.jobs
         match claim.record.type:
             case JobType.BACKUP:
-                await resume_backup(session, claim, await jobs.read_details(claim.id, BackupDetails))
+                await backup_job.resume_backup(
+                    session, claim, await jobs.read_details(claim.id, backup_job.BackupDetails)
+                )
             case JobType.RESTORE:
-                await resume_restore(session, claim, await jobs.read_details(claim.id, RestoreDetails))
+                await restore_job.resume_restore(
+                    session, claim, await jobs.read_details(claim.id, restore_job.RestoreDetails)
+                )
             case JobType.SCHEMA_CHANGE:
-                details = await jobs.read_details(claim.id, IndexBuildDetails)
-                await build_indexes(session, claim, details, session.services.kv.limits.lock_wait_us)
+                details = await jobs.read_details(claim.id, concurrent_index.IndexBuildDetails)
+                await concurrent_index.build_indexes(
+                    session, claim, details, session.services.kv.limits.lock_wait_us
+                )
 
     async with attending(session, claim):
         await run_claimed(session, claim, work, is_adopted=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import partial
 
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -15,8 +14,8 @@ from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE1
 from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.commands import inspect
 from txndb.sql.commands.dispatch import UtilityStatements
-from txndb.sql.commands.inspect import check_index
 from txndb.sql.ddl.newer_properties import lost_in_older_dumps
 from txndb.sql.ddl.objects.database_versions import has_lexemes
 from txndb.sql.executor.routine_runtime import RoutineRuntime
@@ -186,7 +185,7 @@ def _new_session(
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
-    session.env.check_index = partial(check_index, context)
+    session.env.check_index = lambda index_id: inspect.check_index(context, index_id)
     return session
 
 

@@ -30,7 +30,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
-from txndb.cluster.feed.walsender import start_replication
+from txndb.cluster.feed import walsender
 from txndb.errors import (
     PLAN_CHANGED,
     InternalError,
@@ -752,7 +752,7 @@ class PgConnection:
             if not isinstance(command, StartReplication):
                 return await replication.run_command(session, command)
             self._request_pending = False  # A node that drains ends the stream at once.
-            await start_replication(self.stream, session, command)
+            await walsender.start_replication(self.stream, session, command)
             return Result("START_REPLICATION")
 
         yield await session.guard.run(run(), is_endless=True)

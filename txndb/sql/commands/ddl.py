@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError
 from txndb.memory.budget import MemoryKind
 from txndb.primitives.datum import Datum
-from txndb.sql.backup.template import copy_template
+from txndb.sql.backup import template
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
@@ -35,7 +35,7 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import for_log
-from txndb.sql.workers.concurrent_index import IndexBuildDetails, build_indexes
+from txndb.sql.workers import concurrent_index
 from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 
 
@@ -65,7 +65,9 @@ async def run_ddl_statement(
         lambda own: _ddl_in(session, node, source, own, params), lock_wait_us=wait_us
     )
     if outcome.unbuilt:
-        await build_indexes(session, None, IndexBuildDetails(outcome.unbuilt), wait_us)
+        await concurrent_index.build_indexes(
+            session, None, concurrent_index.IndexBuildDetails(outcome.unbuilt), wait_us
+        )
     return Result(outcome.tag)
 
 
@@ -116,14 +118,18 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
     async def define(block: Block) -> DdlOutcome:
         outcome = await _ddl_in(session, node, source, block)
         if outcome.unbuilt:
-            store_job(block.write_txn(outcome.tag), record, IndexBuildDetails(outcome.unbuilt))
+            store_job(
+                block.write_txn(outcome.tag), record, concurrent_index.IndexBuildDetails(outcome.unbuilt)
+            )
         return outcome
 
     async with attending(session, claim):
         outcome = await session.transactions.autocommit(define, lock_wait_us=wait_us)
         if outcome.unbuilt:
-            details = IndexBuildDetails(outcome.unbuilt)
-            await run_or_follow(session, claim, partial(build_indexes, session, claim, details, wait_us))
+            details = concurrent_index.IndexBuildDetails(outcome.unbuilt)
+            await run_or_follow(
+                session, claim, partial(concurrent_index.build_indexes, session, claim, details, wait_us)
+            )
     return Result(outcome.tag)
 
 
@@ -158,7 +164,9 @@ async def _ddl_in(
         session.transactions, block, run, always_queues=_creates_index(node)
     )
     if c.unfilled is not None:
-        await copy_template(c, *c.unfilled, session.services.sequences, session.services.statistics.cache)
+        await template.copy_template(
+            c, *c.unfilled, session.services.sequences, session.services.statistics.cache
+        )
         outcome.catalog = c.catalog
     for notice in outcome.notices:
         session.notice(notice.severity, notice.sqlstate, notice.message, detail=notice.detail)

@@ -10,13 +10,11 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster, jobs, schedules
+from txndb.sql.commands import backup, cluster, explain, inspect, jobs, schedules
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
-from txndb.sql.commands.copy.run import start_copy
+from txndb.sql.commands.copy import run as copy
 from txndb.sql.commands.ddl import alter, run_ddl_statement, splits
-from txndb.sql.commands.explain import explain_columns, explain_statement
-from txndb.sql.commands.inspect import INSPECT_COLUMNS, inspect
 from txndb.sql.commands.lock import lock_tables
 from txndb.sql.commands.prepare import (
     close,
@@ -126,11 +124,11 @@ class UtilityStatements:
             case ast.ShowParameter():
                 return text_columns(display_name(node.name))
             case ast.Explain():
-                return explain_columns(node)
+                return explain.explain_columns(node)
             case BackupStatement():
                 return backup.columns(node)
             case ast.Inspect():
-                return INSPECT_COLUMNS
+                return inspect.INSPECT_COLUMNS
             case ShowJobs():
                 return jobs.SHOW_JOBS_COLUMNS
             case ShowSchedules() | CreateSchedule():
@@ -169,7 +167,24 @@ async def _as_superuser(
     return result
 
 
+# These handlers are looked up when they run, because an embedded node defers the import of their modules.
+_DEFERRED_FOR_ALL_ROLES: dict[type, Handler] = {
+    ast.Inspect: lambda *call: inspect.inspect(*call),
+    ast.Explain: lambda *call: explain.explain_statement(*call),
+    ast.Copy: lambda *call: copy.start_copy(*call),
+}
+_DEFERRED_FOR_SUPERUSERS: dict[type, Handler] = {
+    BackupStatement: lambda *call: backup.run(*call),
+    CreateSubscription: lambda *call: subscriptions.create_subscription(*call),
+    AlterSubscription: lambda *call: subscriptions.alter_subscription(*call),
+    DropSubscription: lambda *call: subscriptions.drop_subscription(*call),
+    CreateSchedule: lambda *call: schedules.create_schedule(*call),
+    ShowSchedules: lambda *call: schedules.show_schedules(*call),
+    ControlSchedule: lambda *call: schedules.control_schedule(*call),
+}
 _HANDLERS: dict[type, Handler] = {
+    **_DEFERRED_FOR_ALL_ROLES,
+    **_DEFERRED_FOR_SUPERUSERS,
     ast.Begin: begin,
     ast.Commit: commit,
     ast.Rollback: rollback,
@@ -185,8 +200,6 @@ _HANDLERS: dict[type, Handler] = {
     ast.AlterTable: alter,
     ast.Vacuum: vacuum,
     ast.Analyze: vacuum,
-    ast.Inspect: inspect,
-    ast.Explain: explain_statement,
     ast.ShowRanges: show_ranges,
     ast.ShowObjects: show_objects,
     ast.Prepare: prepare,
@@ -194,15 +207,8 @@ _HANDLERS: dict[type, Handler] = {
     ast.Deallocate: deallocate,
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
-    BackupStatement: backup.run,
-    CreateSubscription: subscriptions.create_subscription,
-    AlterSubscription: subscriptions.alter_subscription,
-    DropSubscription: subscriptions.drop_subscription,
     ShowJobs: jobs.show_jobs,
     ControlJob: jobs.control_job,
-    CreateSchedule: schedules.create_schedule,
-    ShowSchedules: schedules.show_schedules,
-    ControlSchedule: schedules.control_schedule,
     ConfigureZone: cluster.configure_zone,
     SetClusterSetting: cluster.set_cluster_setting,
     ShowClusterSetting: cluster.show_cluster_setting,
@@ -212,7 +218,6 @@ _HANDLERS: dict[type, Handler] = {
     ast.LockTables: lock_tables,
     ast.Listen: listen,
     ast.Notify: notify,
-    ast.Copy: start_copy,
     ast.DeclareCursor: declare,
     ast.FetchCursor: fetch,
     ast.CloseCursor: close,
@@ -228,10 +233,11 @@ _WITHOUT_EXPRESSIONS: set[Handler] = {
 }
 _OPEN_TO_ALL_ROLES: set[Handler] = {
     *(*_WITHOUT_EXPRESSIONS, set_constraints),
-    *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
+    *(alter_settings, set_setting, reset_setting, show_setting, show_objects),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
-    *(run_ddl_statement, alter, vacuum, inspect, run_routine, lock_tables, start_copy),
+    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables),
     *(jobs.show_jobs, jobs.control_job),
+    *_DEFERRED_FOR_ALL_ROLES.values(),
 }
 """These handlers need no privilege or check privileges themselves. All others are for superusers only."""
 _WRITING = (ast.AlterSettings, ast.Copy, *STATEMENTS)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from typing import Final, Literal
-
-import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -40,6 +39,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.text import identifiers, patterns, strings
 from txndb.sql.types.textio import text_formatter
+from txndb.text import regex
 
 CONCATENATION: Final = (
     f"({{0}} + {{1}} if len({{0}}) + len({{1}}) <= {CACHED_LENGTH_MAX} else concatenate({{0}}, {{1}}))"
@@ -70,11 +70,13 @@ MARKS_MAX: Final = 1000
 Unicode normalization sorts them in quadratic time, so a longer run could block the event loop.
 """
 _MARK: Final = r"[\p{M}\p{Grapheme_Extend}]"
-_MANY_MARKS: Final = regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
-
-
-_COMPOSING_LETTERS: Final = regex.compile("[\u1160-\u11ff\U00016d40-\U00016d7f]")
+_COMPOSING_LETTERS: Final = re.compile("[\u1160-\u11ff\U00016d40-\U00016d7f]")
 """The letters that may combine with the character before them, although they are no marks."""
+
+
+@cache
+def _many_marks() -> regex.Pattern[str]:
+    return regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
 
 
 def _may_combine(character: str) -> bool:
@@ -88,7 +90,7 @@ def _normalized_pieces(value: str, form: Literal["NFC", "NFD", "NFKC", "NFKD"]) 
     while start < len(value):
         ends = range(start + PIECE_LENGTH, start + PIECE_LENGTH + MARKS_MAX + 1)
         end = next((at for at in ends if at >= len(value) or not _may_combine(value[at])), None)
-        if end is None or _MANY_MARKS.search(value, start, end):
+        if end is None or _many_marks().search(value, start, end):
             raise sql_error(
                 SqlState.PROGRAM_LIMIT_EXCEEDED,
                 f"cannot normalize text with more than {MARKS_MAX} combining marks in a row",

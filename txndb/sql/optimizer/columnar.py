@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from txndb.errors import ColumnarError
 from txndb.sql.catalog.columnar import columnar_option, copied_table
-from txndb.sql.columnar.queries import Translator
+from txndb.sql.columnar import queries
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext, Wanted, layout_fields
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
@@ -56,7 +56,7 @@ class ColumnarPlanner(PhysicalPlanner):
             return None
         if any(count < self._references[number] for number, count in _cte_references(node).items()):
             return None  # all references to a CTE must see the same rows
-        translator = Translator()
+        translator = queries.Translator()
         _, columns = translator.query(node)
         tables = translator.tables.values()
         is_large = any(
@@ -80,7 +80,9 @@ class ColumnarPlanner(PhysicalPlanner):
             **layout_fields(node.columns),
         )
 
-    def _spread_query(self, node: lo.Logical, translator: Translator, work_us: float) -> ph.SpreadQuery:
+    def _spread_query(
+        self, node: lo.Logical, translator: queries.Translator, work_us: float
+    ) -> ph.SpreadQuery:
         estimator = self._context.estimator
         for table, column_id in translator.strings_read:
             work_us += (

@@ -11,8 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.sql.columnar.exchanges import REDUCED_SHARE, ROW_BYTES, SHUFFLE_COST
-from txndb.sql.columnar.plan_shapes import group_key_id
+from txndb.sql.columnar import exchanges, plan_shapes
 from txndb.sql.optimizer.conditions import as_column, split
 from txndb.sql.optimizer.context import ALL_ROWS, PlanContext
 from txndb.sql.optimizer.joins.graph import JoinGraph, Step
@@ -84,7 +83,7 @@ class SpreadPlanner:
         best = {bit: _Tree(0.0, _group_keys(relation.node)) for bit, relation in graph.relations.items()}
         for left, right, step in search.steps:
             moved, group_keys = _moved_bytes(graph, (left, right, step), best[left], best[right])
-            cost = best[left].cost + best[right].cost + moved + step.rows * ROW_BYTES
+            cost = best[left].cost + best[right].cost + moved + step.rows * exchanges.ROW_BYTES
             if left | right not in best or cost < best[left | right].cost:
                 best[left | right] = _Tree(cost, group_keys, (left, right, step))
 
@@ -106,7 +105,7 @@ class SpreadPlanner:
 
 def _group_keys(node: lo.Logical) -> frozenset[tuple[int, int]]:
     if isinstance(node, lo.Scan) and node.child_scans is None and node.table.row_location.group_id:
-        return frozenset([(node.table.row_location.group_id, group_key_id(node))])
+        return frozenset([(node.table.row_location.group_id, plan_shapes.group_key_id(node))])
     return frozenset()
 
 
@@ -120,15 +119,17 @@ def _moved_bytes(
             mine, theirs = ((group_id, column.id if (column := as_column(side)) else 0) for side in pair)
             if mine in left.group_keys and theirs in right.group_keys:
                 return 0.0, left.group_keys | right.group_keys
-    left_bytes = graph.rows(left_mask) * (graph.row_bytes(left_mask) + ROW_BYTES)
-    right_bytes = graph.rows(right_mask) * (graph.row_bytes(right_mask) + ROW_BYTES)
+    left_bytes = graph.rows(left_mask) * (graph.row_bytes(left_mask) + exchanges.ROW_BYTES)
+    right_bytes = graph.rows(right_mask) * (graph.row_bytes(right_mask) + exchanges.ROW_BYTES)
     choices = [(right_bytes * NODES, left.group_keys)]
     if step.kind == JoinKind.INNER:
         choices.append((left_bytes * NODES, right.group_keys))
     elif step.pairs:
-        choices.append((left_bytes * NODES + REDUCED_SHARE * SHUFFLE_COST * right_bytes, frozenset()))
+        choices.append(
+            (left_bytes * NODES + exchanges.REDUCED_SHARE * exchanges.SHUFFLE_COST * right_bytes, frozenset())
+        )
     if step.pairs:
-        choices.append((SHUFFLE_COST * (left_bytes + right_bytes), frozenset()))
+        choices.append((exchanges.SHUFFLE_COST * (left_bytes + right_bytes), frozenset()))
     return min(choices, key=lambda choice: choice[0])
 
 

@@ -10,6 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse.tokens import fold, truncate_identifier
 from txndb.sql.replication.plugin import Options
 from txndb.sql.types.lsn import parse_lsn
+from txndb.text.deferred_pattern import DeferredPattern
 
 COMMAND_LENGTH_MAX: Final = 1024 * 1024
 _PHYSICAL: Final = ("BASE_BACKUP", "TIMELINE_HISTORY", "READ_REPLICATION_SLOT", "UPLOAD_MANIFEST")
@@ -20,8 +21,8 @@ _LOGICAL: Final = (
     "DROP_REPLICATION_SLOT",
     "START_REPLICATION",
 )
-_COMMAND: Final = re.compile(rf"\s*({'|'.join(_LOGICAL + _PHYSICAL)})\b", re.IGNORECASE | re.ASCII)
-_TOKEN: Final = re.compile(r"""\s*+("(?:[^"]|"")++"|'(?:[^']|'')*+'|[\w$/]+|.|)""", re.DOTALL)
+_COMMAND: Final = DeferredPattern(rf"\s*({'|'.join(_LOGICAL + _PHYSICAL)})\b", re.IGNORECASE | re.ASCII)
+_TOKEN: Final = DeferredPattern(r"""\s*+("(?:[^"]|"")++"|'(?:[^']|'')*+'|[\w$/]+|.|)""", re.DOTALL)
 _OLD_OPTIONS: Final = {
     "EXPORT_SNAPSHOT": ("snapshot", "export"),
     "NOEXPORT_SNAPSHOT": ("snapshot", "nothing"),

@@ -29,7 +29,7 @@ from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
-from txndb.sql.types.core import OID, SqlType, all_types, type_by_oid
+from txndb.sql.types.core import OID, all_types, type_by_oid
 from txndb.sql.types.postgres_versions import POSTGRES_15, POSTGRES_18, PostgresVersion
 
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
@@ -179,8 +179,7 @@ def _column(word: str, types: Mapping[str, int]) -> VirtualColumn:
 
 
 def _default(column: VirtualColumn) -> Datum:
-    sql_type: SqlType = type_by_oid(column.type_oid)
-    return _NOTHING.get(sql_type.kind) if column.not_null else None
+    return _NOTHING.get(type_by_oid(column.type_oid).kind) if column.not_null else None
 
 
 def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:

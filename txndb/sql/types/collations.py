@@ -6,7 +6,6 @@ Without a collation, text is ordered by code point.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Final
@@ -17,6 +16,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.types import icu
+from txndb.text.deferred_pattern import DeferredPattern
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
 """The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""
@@ -32,7 +32,7 @@ BUILTIN_LOCALES: Final = {
 """The locales of the provider `builtin`, by their spellings. All order text by code point."""
 _ICU_OIDS: Final = 1 << 31
 """An ICU collation's oid is this base plus a hash of its name, so it does not depend on ICU's version."""
-_SYSTEM_LOCALE: Final = re.compile(r"([a-z]{2,3}_[A-Z]{2})(\.(utf8|UTF-8))?")
+_SYSTEM_LOCALE: Final = DeferredPattern(r"([a-z]{2,3}_[A-Z]{2})(\.(utf8|UTF-8))?")
 
 
 class Collation(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -18,12 +18,13 @@ from txndb.sql.large_values import check_length
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, parse_float
+from txndb.text.deferred_pattern import DeferredPattern
 
 _INPUT_CHARACTERS_MAX: Final = 1024 * 1024
 DIMENSIONS_MAX: Final = 100
 _IS_POINT: Final = 1 << 31
 _CORNER: Final = r"\s*+\(([^()]*+)\)\s*+"
-_TEXT: Final = re.compile(rf"\s*+(\[)?{_CORNER},{_CORNER}(?(1)\])\s*+|{_CORNER}|([^()]++)", re.ASCII)
+_TEXT: Final = DeferredPattern(rf"\s*+(\[)?{_CORNER},{_CORNER}(?(1)\])\s*+|{_CORNER}|([^()]++)", re.ASCII)
 
 Corner = Sequence[float]
 

@@ -36,10 +36,11 @@ from txndb.sql.types.representations import (
     parse_text_value,
 )
 from txndb.sql.types.whitespace import BLANKS
+from txndb.text.deferred_pattern import DeferredPattern
 
 Pairs = dict[str, str | None]
 _QUOTED: Final = rf'"((?>[^"\\]++|\\.){ESCAPED_PARTS}|)"'
-_PAIR: Final = re.compile(
+_PAIR: Final = DeferredPattern(
     rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s=\\]++|\\.){ESCAPED_PARTS}))\s*+=>'
     rf'\s*+(?:{_QUOTED}|(?!")((?>[^\s\\]|\\.)(?>(?>[^\s,\\]++|\\.){ESCAPED_PARTS}|)))\s*+(?:,|\Z)',
     re.DOTALL | re.ASCII,

@@ -17,10 +17,9 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple
 
-import regex
-
 from txndb.sql.large_values import CHUNK_PARTS, check_room, pause
 from txndb.sql.types.match_time import MOMENT_STEPS, timed
+from txndb.text import regex
 
 STATES_MAX: Final = 100_000
 _CACHED_STATES_MAX: Final = 20_000

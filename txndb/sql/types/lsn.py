@@ -5,15 +5,15 @@ A SQL value is the number's eight big-endian bytes, because stored integers are 
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.text.deferred_pattern import DeferredPattern
 
 LSN_BYTES: Final = 8
 LSN_MAX: Final = 2**64 - 1
-_TEXT: Final = re.compile("([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})")
+_TEXT: Final = DeferredPattern("([0-9a-fA-F]{1,8})/([0-9a-fA-F]{1,8})")
 
 
 def format_lsn(lsn: int) -> str:

@@ -16,6 +16,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import paced, pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, decode_text
+from txndb.text.deferred_pattern import DeferredPattern
 
 LEVELS_MAX: Final = 65535
 LABEL_CHARS_MAX: Final = 1000
@@ -23,7 +24,7 @@ NESTING_MAX: Final = 64
 _BINARY_VERSION: Final = b"\x01"
 _LABEL: Final = re.compile(r"[\w-]++")
 _WORD: Final = re.compile(r"([\w-]++)([%@*]*+)")
-_QUANTIFIER: Final = re.compile(r"(?=[0-9,])([0-9]{0,9})(,?)([0-9]{0,9})\}")
+_QUANTIFIER: Final = DeferredPattern(r"(?=[0-9,])([0-9]{0,9})(,?)([0-9]{0,9})\}")
 _TOKEN: Final = re.compile(r"[\w-]++[%@*]*+|\S")
 
 

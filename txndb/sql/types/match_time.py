@@ -16,13 +16,12 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-import regex
-
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import is_bridged, wait
 from txndb.sql.large_values import PAUSING, UNPAUSED_PIECE_STEPS, Pausing, check_room, pause
+from txndb.text import regex
 
 T = TypeVar("T")
 Worker = Callable[[Callable[[], Any]], Awaitable[Any]]

@@ -11,11 +11,12 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.numeric.floats import format_float
 from txndb.sql.types.representations import Representation, ValueKind, bad_binary, invalid_syntax, parse_float
+from txndb.text.deferred_pattern import DeferredPattern
 
 TOLERANCE: Final = 1e-6
 """The operators on points treat coordinates as equal if they differ by no more than this."""
 _LAYOUT: Final = struct.Struct("!dd")
-_TEXT: Final = re.compile(r"\s*+(\()?([^(),]*+),([^(),]*+)(?(1)\))\s*+", re.ASCII)
+_TEXT: Final = DeferredPattern(r"\s*+(\()?([^(),]*+),([^(),]*+)(?(1)\))\s*+", re.ASCII)
 
 make: Final = _LAYOUT.pack
 

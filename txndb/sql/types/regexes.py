@@ -13,11 +13,10 @@ A repeated group whose last repetition can match the empty string may be reporte
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
-
-import regex
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
@@ -25,6 +24,7 @@ from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.lazy_regexes import LazyMatch, LazyPattern
 from txndb.sql.types.match_time import MOMENT_STEPS, all_matches, timed
+from txndb.text import regex
 
 Match: TypeAlias = "regex.Match[str] | LazyMatch"
 _CHARACTERS_PER_S: Final = 1_000_000
@@ -58,12 +58,12 @@ _CHARACTERS: Final = {
     "v": "\v",
 }
 _CODES: Final = {
-    "x": regex.compile("[0-9A-Fa-f]+"),
-    "u": regex.compile("[0-9A-Fa-f]{4}"),
-    "U": regex.compile("[0-9A-Fa-f]{8}"),
+    "x": re.compile("[0-9A-Fa-f]+"),
+    "u": re.compile("[0-9A-Fa-f]{4}"),
+    "U": re.compile("[0-9A-Fa-f]{8}"),
 }
-_NUMBER: Final = regex.compile("[0-9]+")
-_BOUNDS: Final = regex.compile("([0-9]+)(?:(,)([0-9]*))?")
+_NUMBER: Final = re.compile("[0-9]+")
+_BOUNDS: Final = re.compile("([0-9]+)(?:(,)([0-9]*))?")
 _GROUPS: Final = {"(?:": True, "(?=": False, "(?!": False, "(?<=": False, "(?<!": False}
 """Maps the opening of each non-capturing group or lookaround to whether a quantifier may follow the group."""
 _COLLATING: Final = {"hyphen": "-", "period": ".", "space": " ", "tab": "\t", "newline": "\n", "NUL": "\0"}
@@ -295,7 +295,7 @@ class _Translator:
             return self._code(_OCTAL.match(self.text, self.at), 8)
         raise _invalid("invalid escape \\ sequence")
 
-    def _code(self, found: regex.Match[str] | None, base: int) -> str:
+    def _code(self, found: re.Match[str] | None, base: int) -> str:
         digits = "" if found is None else found[0].lstrip("0") or "0"
         if found is None or len(digits) > 8 or int(digits, base) > 0x10FFFF:
             raise _invalid("invalid escape \\ sequence")
@@ -373,7 +373,7 @@ class _Translator:
         return name
 
 
-_OCTAL: Final = regex.compile("[0-7]{1,3}")
+_OCTAL: Final = re.compile("[0-7]{1,3}")
 _STEPS: Final = {
     ".": _Translator._dot,
     "^": _Translator._begin,
@@ -444,9 +444,9 @@ def _without_prefix(text: str, flags: str) -> tuple[str, str]:
     if text.startswith("***="):
         return text[4:], flags + "q"
     text = text.removeprefix("***:")
-    if "q" in flags or not regex.match(r"\(\?[a-zA-Z]", text):
+    if "q" in flags or not re.match(r"\(\?[a-zA-Z]", text):
         return text, flags
-    found = regex.match(r"\(\?([bceimnpqstwx]+)\)", text)
+    found = re.match(r"\(\?([bceimnpqstwx]+)\)", text)
     if found is None:
         raise _invalid("invalid embedded option")
     return text[found.end() :], flags + found[1]

@@ -19,10 +19,13 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import find_zone, named_zones
+from txndb.text.deferred_pattern import DeferredPattern
 
 T = TypeVar("T")
 RESPELLED_CHARACTERS_MAX: Final = 512
-_HEXADECIMAL_FLOAT: Final = re.compile(r"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
+_HEXADECIMAL_FLOAT: Final = DeferredPattern(
+    r"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?"
+)
 _RUN: Final = re.compile(r"\s++|0++|.", re.ASCII)
 _RUN_CHARACTERS_MAX: Final = 8
 """Blanks or zeros in a row count as padding beyond this length."""

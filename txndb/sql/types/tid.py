@@ -21,10 +21,11 @@ from txndb.errors import LimitError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.resources.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
+from txndb.text.deferred_pattern import DeferredPattern
 
 Key = tuple[Datum, ...]
 
-_TEXT: Final = re.compile(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
+_TEXT: Final = DeferredPattern(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
 """Matches a tid literal such as (1,2). As in PostgreSQL, surrounding text is ignored, such as the quotes that DuckDB
 sends.
 """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
@@ -33,8 +32,9 @@ from txndb.sql.parse.column_names import output_name
 from txndb.sql.types.core import POINT, UNKNOWN, SqlType, is_user_range, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
+from txndb.text.deferred_pattern import DeferredPattern
 
-_ORDERED = re.compile(
+_ORDERED = DeferredPattern(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
     r"|inet|cidr|(var)?bit|jsonb|vector|cube|array|enum|range|record)(_pattern|_minmax)?_ops"
 )

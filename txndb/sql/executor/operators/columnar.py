@@ -18,7 +18,7 @@ from txndb.primitives.ids import Timestamp
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.columnar import ColumnarRead, Demand, Distribution, Stage
 from txndb.sql.catalog.virtual import session_of
-from txndb.sql.columnar.queries import Translator
+from txndb.sql.columnar import queries
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -205,7 +205,7 @@ async def _translated(x: ExecContext, part: Part, read: ColumnarRead) -> Transla
         constants = dict(zip(map(id, part.plan.constants), part.constants((), x.params, x.env), strict=True))
     except SqlError as error:
         raise ColumnarError("evaluating a constant expression raised an error") from error
-    translator = Translator(read.summaries, constants, x.env.zone)
+    translator = queries.Translator(read.summaries, constants, x.env.zone)
     stages, columns = await interruptible(
         partial(translator.query, part.plan.query)
         if read.spread is None

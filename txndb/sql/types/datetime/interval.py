@@ -27,6 +27,7 @@ from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND
 from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
+from txndb.text.deferred_pattern import DeferredPattern
 
 MONTH_DAYS: Final = 30
 YEAR_MONTHS: Final = 12
@@ -129,7 +130,7 @@ _UNITS: Final[dict[str, tuple[int, int, int]]] = {
 _ISO_UNITS: Final = {"Y": "y", "M": "mon", "D": "d", "W": "w"}
 _ISO_TIME_UNITS: Final = {"H": "h", "M": "m", "S": "s"}
 _NUMBER: Final = r"[+-]?\s*(?:[0-9]++\.?[0-9]*+|\.[0-9]+)"
-_TOKEN: Final = re.compile(
+_TOKEN: Final = DeferredPattern(
     rf"""\s+|@|,
     |(?P<time>[+-]?\s*[0-9]+:[0-9]{{1,2}}(?::[0-9]{{1,2}})?(?:\.[0-9]*)?)
     |(?P<yearmonth>[+-]?[0-9]+-[0-9]+)
@@ -140,7 +141,7 @@ _TOKEN: Final = re.compile(
 )
 _CHARACTERS_MAX: Final = 256
 """The length limit of an interval literal. It is the size of PostgreSQL's buffer (src/backend/utils/adt/datetime.c)."""
-_ISO_PART: Final = re.compile(rf"({_NUMBER})([YMWDHS])", re.ASCII)
+_ISO_PART: Final = DeferredPattern(rf"({_NUMBER})([YMWDHS])", re.ASCII)
 
 # bit positions of the fields in an INTERVAL's typmod (PostgreSQL's INTERVAL_MASK) and the unit each means
 _FIELD_BITS: Final = (("second", 12), ("minute", 11), ("hour", 10), ("day", 3), ("month", 1), ("year", 2))

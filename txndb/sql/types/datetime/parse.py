@@ -15,8 +15,9 @@ from txndb.sql.types.datetime.moment import RELATIVE_DAYS, ParsedDateTime
 from txndb.sql.types.spellings import with_rare_spellings
 from txndb.sql.types.zonenames import CHANGING
 from txndb.sql.types.zones import Zone, own_abbreviations
+from txndb.text.deferred_pattern import DeferredPattern
 
-_ISO_DATE: Final = re.compile(r"([0-9]{4})-([0-9]{2})-([0-9]{2})\Z", re.ASCII)
+_ISO_DATE: Final = DeferredPattern(r"([0-9]{4})-([0-9]{2})-([0-9]{2})\Z", re.ASCII)
 _ISO_STAMP: Final = re.compile(
     r"([0-9]{4})-([0-9]{2})-([0-9]{2})[ T]([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,6}))?"
     r"(?:(Z)|([+-])([0-9]{2})(?::?([0-9]{2}))?)?\Z",

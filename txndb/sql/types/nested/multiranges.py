@@ -24,6 +24,7 @@ from txndb.sql.large_values import (
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
+from txndb.text.deferred_pattern import DeferredPattern
 
 NO_RANGES: Final = ""
 """The empty multirange."""
@@ -31,7 +32,7 @@ NO_RANGES: Final = ""
 # input.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]++|\\.|"(?>[^"\\]++|\\.)*+")*+[\])]'
 _FLAGS: Final = re.DOTALL | re.IGNORECASE
-_NEXT_MEMBER: Final = re.compile(rf"\s*+({_MEMBER})\s*+(?:,(?=.)|\}}\Z)", _FLAGS)
+_NEXT_MEMBER: Final = DeferredPattern(rf"\s*+({_MEMBER})\s*+(?:,(?=.)|\}}\Z)", _FLAGS)
 _NO_MEMBERS: Final = re.compile(r"\{\s*+\}")
 
 

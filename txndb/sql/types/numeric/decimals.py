@@ -30,6 +30,7 @@ from typing import Final, NoReturn
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.types.whitespace import as_keyword
+from txndb.text.deferred_pattern import DeferredPattern
 
 VARLENA_HEADER_BYTES: Final = 4
 """PostgreSQL adds this to the length or precision kept in a typmod."""
@@ -65,7 +66,7 @@ NAN: Final = Decimal("NaN")
 INFINITY: Final = Decimal("Infinity")
 _QUANTA: Final = tuple(Decimal(1).scaleb(-scale) for scale in range(64))
 # The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.
-_TEXT: Final = re.compile(
+_TEXT: Final = DeferredPattern(
     r"\s*+([+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)\s*+\Z", re.ASCII
 )
 _PLAIN: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?\Z", re.ASCII)

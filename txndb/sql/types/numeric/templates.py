@@ -18,8 +18,9 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import text_cache
 from txndb.sql.types.compat import UNCORRECTED
 from txndb.sql.types.numeric import decimals
+from txndb.text.deferred_pattern import DeferredPattern
 
-_PIECE: Final = re.compile(
+_PIECE: Final = DeferredPattern(
     r'(?P<escaped>\\")|"(?P<quoted>(?>[^"\\]++|\\.)*+)"?'
     r"|(?P<mark>EEEE|eeee|FM|fm|SG|sg|MI|mi|PL|pl|PR|pr|TH|th|RN|rn|[9.,0DdGgSsLlVvBbCc])"
     r'|(?P<other>[^\\"9.,0DdGgSsLlVvBbCcEeFfMmPpTtRr]++|.)',

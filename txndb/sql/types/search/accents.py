@@ -6,12 +6,12 @@ replacements must stay stable.
 
 from __future__ import annotations
 
-import re
 import unicodedata
 from functools import cache
 from typing import Final
 
 from txndb.sql.large_values import converted
+from txndb.text.deferred_pattern import DeferredPattern
 
 _REGULAR: Final = """
 c0-19e 1a0-1e1 1e4-1fb 200-21f 221 224-249 24c-2ab 300-362 386-3ce 1d00-1d0f 1d18-1d22 1d6b-1d99 1e00-1e9a 1ea0-1f70
@@ -31,7 +31,7 @@ _IRREGULAR: Final = """
 ꝻF ꝼf ꞆT ꞇt ︑, ︒. ︱- ︲- ︹[ ︺] ︽<< ︾>> ︿< ﹀> ﹑, ﹘- ﹝[ ﹞] ｟(( ｠)) ｡. ､, ￩<- ￫->
 """
 """The replacements that cannot be derived. Each entry is a character followed by its replacement, as in `ßss`."""
-_LATIN: Final = re.compile(
+_LATIN: Final = DeferredPattern(
     r"LATIN (?:(SMALL|CAPITAL) LETTER|LETTER SMALL CAPITAL) ([A-Z]{1,2})(?: WITH .*| BAR| DIGRAPH)?"
 )
 

@@ -23,6 +23,7 @@ from txndb.sql.types.search.vectors import (
     quoted,
     unquoted,
 )
+from txndb.text.deferred_pattern import DeferredPattern
 
 
 class Lexeme(NamedTuple):
@@ -47,8 +48,8 @@ Query = Lexeme | Joined | None
 
 _LEVELS: Final = {"|": 1, "&": 2, "<": 3, "!": 4}
 _CODES: Final = " !&|<"
-_LEXEME: Final = re.compile(rf"({QUOTED}|(?!')(?>[^\s!&|()<:\\]++|\\.)++)(?::([A-Da-d*]*))?", re.DOTALL)
-_SIGN: Final = re.compile(r"\s*+([!&|()]|<(?:-|[0-9]{1,9})>|)")
+_LEXEME: Final = DeferredPattern(rf"({QUOTED}|(?!')(?>[^\s!&|()<:\\]++|\\.)++)(?::([A-Da-d*]*))?", re.DOTALL)
+_SIGN: Final = DeferredPattern(r"\s*+([!&|()]|<(?:-|[0-9]{1,9})>|)")
 
 
 def followed(left: Query, right: Query, distance: int = 1) -> Query:

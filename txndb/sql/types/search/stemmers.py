@@ -16,9 +16,10 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.text.deferred_pattern import DeferredPattern
 
 _GERMAN_VOWELS: Final = "aeiouyäöü"
-_GERMAN_SEMIVOWEL: Final = re.compile(f"([{_GERMAN_VOWELS}])([uy])(?=[{_GERMAN_VOWELS}])")
+_GERMAN_SEMIVOWEL: Final = DeferredPattern(f"([{_GERMAN_VOWELS}])([uy])(?=[{_GERMAN_VOWELS}])")
 _GERMAN_DIGRAPH: Final = re.compile("ae|oe|(?<!q)ue")
 _UMLAUTS: Final = {"ae": "ä", "oe": "ö", "ue": "ü"}
 _GERMAN_SUFFIXES: Final = {"erin": "", "erinnen": "", "ln": "l", "lns": "l"}

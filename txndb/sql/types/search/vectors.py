@@ -24,6 +24,7 @@ from txndb.sql.large_values import (
     substituted,
     text_cache,
 )
+from txndb.text.deferred_pattern import DeferredPattern
 
 Places = dict[int, int]
 """Maps a lexeme's positions, in ascending order, to their weights: from 0 for D to 3 for A."""
@@ -40,11 +41,11 @@ _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _QUOTED_ESCAPE: Final = re.compile(r"[\\'](.)", re.DOTALL)
 QUOTED: Final = r"'(?>[^'\\]++|\\.|'')++'"
 _PLACE: Final = r"0*[1-9][0-9]{0,8}[A-Da-d*]?"
-_ENTRY: Final = re.compile(
+_ENTRY: Final = DeferredPattern(
     rf"\s*+({QUOTED}|(?!'):?(?>[^\s:\\]++|\\.)*+)(?::({_PLACE}(?>,{_PLACE})*+)(?=\s|\Z)|(?![:\\]))\s*+",
     re.DOTALL,
 )
-_STORED_ENTRY: Final = re.compile(rf"({QUOTED}):?([^ ]*+) ?")
+_STORED_ENTRY: Final = DeferredPattern(rf"({QUOTED}):?([^ ]*+) ?")
 """An entry as `make` writes it."""
 
 

@@ -12,8 +12,6 @@ from functools import cache, reduce
 from itertools import chain, count, pairwise, repeat
 from typing import Final, Literal, NamedTuple
 
-import regex
-
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import paced, pause, text_cache
@@ -22,6 +20,8 @@ from txndb.sql.types.match_time import MATCH_S_MAX, all_matches
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.configurations import Configuration
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
+from txndb.text import regex
+from txndb.text.deferred_pattern import DeferredPattern
 
 CHARACTERS_MAX: Final = 1024 * 1024
 
@@ -206,7 +206,7 @@ def phrase_query(configuration: Configuration, text: str) -> str:
     return queries.make(_phrase(configuration, Lexeme(text)))
 
 
-_SEARCHED: Final = re.compile(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|(:?[^\s!&|()<:"]*+))')
+_SEARCHED: Final = DeferredPattern(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|(:?[^\s!&|()<:"]*+))')
 _OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
 
 

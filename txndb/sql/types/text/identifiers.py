@@ -9,10 +9,11 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import substituted
 from txndb.sql.types.whitespace import BLANKS
+from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import QUOTED_IDENTIFIER, WORD
 
 _QUOTED: Final = re.compile(QUOTED_IDENTIFIER)
-_PLAIN: Final = re.compile(WORD)
+_PLAIN: Final = DeferredPattern(WORD)
 _ESCAPE: Final = re.compile(
     r"\\(?:(\\)|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|)"
 )

@@ -11,13 +11,12 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-import regex
-
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import PART_BYTES, check_length, check_room, paced, pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.match_time import timed
+from txndb.text import regex
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Sized
 from typing import Final
-
-import regex
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -61,8 +60,8 @@ def _replacement(template: str) -> tuple[str | int, ...]:
         return (template,)
     check_length(template, _TEMPLATE_CHARACTERS_MAX, "replacement with backslashes")
     check_room(2 * PART_BYTES * template.count("\\"))
-    for piece in paced(regex.split(r"(\\[1-9&\\])", template)):
-        if regex.fullmatch(r"\\[1-9&]", piece):
+    for piece in paced(re.split(r"(\\[1-9&\\])", template)):
+        if re.fullmatch(r"\\[1-9&]", piece):
             parts.append(_WHOLE if piece == r"\&" else int(piece[1]))
         elif piece:
             parts.append("\\" if piece == "\\\\" else piece)

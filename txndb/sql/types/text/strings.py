@@ -27,6 +27,7 @@ from txndb.sql.large_values import (
 )
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
+from txndb.text.deferred_pattern import DeferredPattern
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
 _SPLIT_AT_ONCE_MAX: Final = 1024 * 1024
@@ -348,7 +349,7 @@ def string_to_array(
     return [None if null is not None and part == null else part for part in paced(parts)]
 
 
-_FORMAT_SPECIFIER: Final = re.compile(
+_FORMAT_SPECIFIER: Final = DeferredPattern(
     r"%(?:(?P<position>[0-9]+)\$)?(?P<flag>-?)(?P<width>\*(?:[0-9]+\$)?|[0-9]*)(?P<kind>.?)", re.DOTALL
 )
 

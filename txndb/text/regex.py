@@ -1,0 +1,29 @@
+"""The names that txndb uses of the package `regex`. Through this module, an embedded node can defer its import."""
+
+from regex import (
+    DOTALL,
+    IGNORECASE,
+    MULTILINE,
+    POSIX,
+    VERBOSE,
+    VERSION0,
+    Match,
+    Pattern,
+    compile,
+    error,
+    escape,
+)
+
+__all__ = [
+    "DOTALL",
+    "IGNORECASE",
+    "MULTILINE",
+    "POSIX",
+    "VERBOSE",
+    "VERSION0",
+    "Match",
+    "Pattern",
+    "compile",
+    "error",
+    "escape",
+]
