@@ -15,46 +15,42 @@ def python_blocks(page):
 
 BUGGY, FIX = python_blocks("tutorial/finding-a-bug.md")
 FIXED = re.sub(r"\(balance,\) = .*\n", FIX, BUGGY)
+REPEAT = 'repeat with: pytest "test_it.py::test_transfers" --txndb-seed=1'
+TUTORIAL_STEPS = {
+    "lost update": (BUGGY, ["the invariant failed", "and 0 faults.\n", REPEAT]),
+    "fixed": (FIXED, ["1 passed in"]),
+    "unsorted": (FIXED.replace("sorted", ""), ["deadlock detected"]),
+    "two commits": (FIXED.replace("conn.commit()", "    conn.commit()"), ["the invariant failed"]),
+}
 
-
-@pytest.mark.gate
-def test_tutorial_finds_the_lost_update_and_passes_after_the_fix(tmp_path):
-    output = run_pytest(tmp_path, "--txndb-seed=1", tests=BUGGY)
-    assert "the invariant failed" in output and "and 0 faults.\n" in output, output
-    assert 'repeat with: pytest "test_it.py::test_transfers" --txndb-seed=1' in output
-    assert "1 passed" in run_pytest(tmp_path, "--txndb-seed=1", tests=FIXED)
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "evidence"),
-    [("sorted", "", "deadlock detected"), ("conn.commit()", "    conn.commit()", "the invariant failed")],
+DJANGO = python_blocks("guides/testing-your-application.md")[0]
+WITH_BUG = DJANGO.replace("get_or_create", "create").replace("seeds=2", "seeds=2, shrink_seconds=0")
+ON_SQLITE = DJANGO.replace("txndb_cluster.django_database", '{"ENGINE": "django.db.backends.sqlite3"}')
+REDIRECTED = ON_SQLITE.replace("seeds=2", "seeds=1, faults=[]").replace(
+    "    txndb_cluster.explore(",
+    '    with mock.patch.dict(settings.DATABASES["default"], txndb_cluster.django_database):\n'
+    "        txndb_cluster.explore(",
 )
-def test_tutorial_suggests_changes_that_fail(tmp_path, old, new, evidence):
-    assert evidence in run_pytest(tmp_path, "--txndb-seed=1", tests=FIXED.replace(old, new))
+DJANGO_VARIANTS = {
+    "as written": (DJANGO, ["1 passed in"]),
+    "planted bug": (WITH_BUG, ["ERROR 23505", "[test_it.py:"]),
+    "configured already": (f"from unittest import mock\n{REDIRECTED}", ["1 passed in"]),
+}
+
+
+def assert_prints(directory, tests, expected):
+    output = run_pytest(directory, "--txndb-seed=1", tests=tests)
+    assert all(text in output for text in expected), output
+    assert "connection 1" not in output, "a connection was not attributed to its client"
+
+
+@pytest.mark.parametrize("step", TUTORIAL_STEPS)
+def test_tutorial_step_has_the_described_result(tmp_path, step):
+    assert_prints(tmp_path, *TUTORIAL_STEPS[step])
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("method", ["get_or_create", "create"])
-def test_django_example_passes_and_reports_a_planted_bug(tmp_path, method):
+@pytest.mark.parametrize("variant", DJANGO_VARIANTS)
+def test_django_example_has_the_described_result(tmp_path, variant):
     pytest.importorskip("rocksdict")
-    example = python_blocks("guides/testing-your-application.md")[0]
-    example = example.replace("get_or_create", method).replace("seeds=2", "seeds=2, shrink_seconds=0")
-    output = run_pytest(tmp_path, "--txndb-seed=1", tests=example)
-    if method == "create":
-        assert "ERROR 23505" in output and "[test_it.py:" in output and "connection 1" not in output, output
-    else:
-        assert "1 passed in" in output, output
-
-
-@pytest.mark.process
-def test_django_example_passes_if_django_is_configured_already(tmp_path):
-    pytest.importorskip("rocksdict")
-    example = python_blocks("guides/testing-your-application.md")[0]
-    example = example.replace("txndb_cluster.django_database", '{"ENGINE": "django.db.backends.sqlite3"}')
-    example = example.replace("seeds=2", "seeds=1, faults=[]").replace(
-        "    txndb_cluster.explore(",
-        '    with mock.patch.dict(settings.DATABASES["default"], txndb_cluster.django_database):\n'
-        "        txndb_cluster.explore(",
-    )
-    output = run_pytest(tmp_path, tests=f"from unittest import mock\n{example}")
-    assert "1 passed in" in output, output
+    assert_prints(tmp_path, *DJANGO_VARIANTS[variant])

@@ -16,5 +16,7 @@ def run_pytest(directory: Path, *options: str, tests: str) -> str:
         "no:randomly",
         *options,
     ]
+    # The development environment's other plugins only take time to import.
+    command += [f"-pno:{name}" for name in ("anyio", "hypothesispytest")]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
     return done.stdout + done.stderr
