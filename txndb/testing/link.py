@@ -3,7 +3,7 @@
     driver --send--> Link --60 us--> PgConnection (in the node's process) --write--> NodeTransport --60 us--> Link
 
 Where the driver's connection (`txndb.client.wire.Wire`) would block in `recv`, the link runs the simulation until an
-answer arrives. Between calls of the driver, the simulation does not advance.
+answer arrives. With concurrent clients, their scheduler runs it while all of them wait (`virtual.scheduler`).
 
 Invariants:
 1. The course of events depends only on the seed and on the calling program, never on the real clock.
