@@ -19,6 +19,7 @@ RELEASES = {
     15: "94ab4caa",
     16: "a940255f",
     17: "ca648f28",
+    18: "c42c6794",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]

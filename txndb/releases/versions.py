@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.18.0"
+RELEASE: Final = "0.19.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 18
+BINARY_VERSION: Final = 19
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -223,3 +223,6 @@ class Since:
     """DDL waits for no-wound transactions instead of aborting them, and new ones wait for it (rules Y5 to Y7)."""
     ORDERED_SEQUENCES: Final = 18
     """A sequence's counter may name a source, which other nodes ask for values (rule Y11)."""
+
+    XID8_COLUMNS: Final = 19
+    """A stored `bigint` may have the modifier that says that it was declared as `xid8`."""
