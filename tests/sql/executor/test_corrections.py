@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, outcome, rows, run_async
+from txndb.errors import FeatureNotSupportedError
 from txndb.releases.versions import Since
 
 COLUMNS = """t text DEFAULT 'a12', c citext DEFAULT 'a', a int[] DEFAULT '{1}', r real DEFAULT 250000,
@@ -176,34 +177,59 @@ def test_sql_json_does_not_take_a_large_xid8_for_invalid_input(query):
         assert await rows(session, query.format(2**63 - 1)) == [(2**63 - 1,)]
         assert await rows(session, query.format("true")) == [(None,)]
         await rows(session, f"CREATE VIEW stored AS {query.format(2**63)}")
-        assert await rows(session, "TABLE stored") == [(None,)]
+        assert (await outcome(session, "TABLE stored")).error == "0A000"
         return await outcome(session, query.format(2**63))
 
     assert run_async(scenario()).error == "0A000"
 
 
 @pytest.mark.parametrize(
-    ("ddl", "count"),
+    ("ddl", "field"),
     [
-        ("CREATE TABLE u (a xid8, b xid8[])", 1),
-        ("CREATE TABLE u AS SELECT '1'::xid8", 1),
-        ("CREATE SCHEMA s CREATE TABLE u (a xid8)", 1),
-        ("ALTER TABLE t ADD b xid8", 1),
-        ("ALTER TABLE t ALTER a TYPE xid8", 1),
-        ("CREATE DOMAIN d AS xid8", 1),
-        ("CREATE TYPE c AS (a xid8)", 1),
-        ("CREATE VIEW v AS SELECT json_value('1', '$' RETURNING xid8)", 1),
-        ("CREATE TABLE u (xid8 bigint)", 0),
-        ("CREATE DOMAIN xid8 AS numeric; CREATE TABLE u (a public.xid8)", 0),
+        ("CREATE TABLE t (a xid8)", "%s"),
+        ("CREATE TABLE t (a xid8[])", "{%s}"),
+        ("CREATE TABLE t AS SELECT '1'::xid8 WITH NO DATA", "%s"),
+        ("CREATE TABLE t (a bigint); ALTER TABLE t ALTER a TYPE xid8", "%s"),
+        ("CREATE DOMAIN d AS xid8; CREATE TABLE t (a d)", "%s"),
+        ("CREATE TYPE c AS (a xid8); CREATE TABLE t (a c)", "(%s)"),
     ],
 )
-def test_definition_warns_that_it_stores_xid8_as_bigint(ddl, count):
+def test_copy_does_not_skip_a_large_xid8(ddl, field):
+    async def copy(session, *values):
+        stream = (await session.execute("COPY t FROM STDIN (ON_ERROR ignore)")).copy
+        await stream.write("".join(f"{field % value}\n" for value in values).encode())
+        await stream.finish()
+
     async def scenario():
         session = await Database().session()
-        assert not (await outcome(session, f"CREATE TABLE t (a int); {ddl}")).error
-        return [notice.severity for notice in session.notices if "stored as bigint" in notice.message]
+        assert not (await outcome(session, ddl)).error
+        await copy(session, 2**63 - 1, "word")
+        assert await rows(session, "SELECT count(*) FROM t") == [(1,)]
+        with pytest.raises(FeatureNotSupportedError):
+            await copy(session, 2**63)
 
-    assert run_async(scenario()) == ["WARNING"] * count
+    run_async(scenario())
+
+
+def test_xid8_of_an_older_definition_stays_a_bigint_that_new_definitions_match():
+    view = f"VIEW v AS SELECT json_value('{2**63}', '$' RETURNING xid8)"
+
+    async def scenario():
+        database = Database(version=Since.XID8_COLUMNS - 1)
+        session = await database.session()
+        await rows(session, "CREATE TABLE older (a xid8 PRIMARY KEY) PARTITION BY LIST (a)")
+        await rows(session, f"CREATE {view}")
+        await database.upgrade(Since.XID8_COLUMNS)
+        assert await rows(session, "TABLE v") == [(None,)]
+        await rows(session, f"CREATE OR REPLACE {view}")
+        await rows(session, "CREATE TABLE newer (a xid8 PRIMARY KEY DEFAULT pg_current_xact_id())")
+        await rows(session, "ALTER TABLE older ATTACH PARTITION newer DEFAULT")
+        await rows(session, "INSERT INTO newer VALUES (DEFAULT), ('7')")
+        assert await rows(session, "SELECT a + 1 FROM older WHERE a = $1::xid8", 7) == [(8,)]
+        dumped = "SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = '{}'::regclass"
+        return [await rows(session, dumped.format(table)) for table in ("older", "newer")]
+
+    assert run_async(scenario()) == [[("bigint",)], [("xid8",)]]
 
 
 def test_retyping_a_referenced_column_does_not_lose_a_deferred_check():

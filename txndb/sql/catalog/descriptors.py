@@ -218,6 +218,11 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
         """Whether the column has a NOT NULL constraint, which older rows may violate."""
         return self.not_null or self.not_null_constraint is not None
 
+    def has_type_of(self, other: ColumnDesc) -> bool:
+        """Whether both have one type and modifier. `xid8` equals `bigint`, as which older releases stored it."""
+        is_bigint = self.type_oid in (INT8.oid, INT8.array)
+        return self.type_oid == other.type_oid and (is_bigint or self.typmod == other.typmod)
+
     @property
     def has_parent_identity(self) -> bool:
         """Whether this is a partition's copy of an identity column. It uses the sequence of that column."""

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.scalar.coerce import names_xid8
 from txndb.sql.catalog.acl.lists import MAINTAIN
 from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -87,7 +86,6 @@ from txndb.sql.parse.ast.statements import (
     CreateTablespace,
     RefreshCollation,
 )
-from txndb.sql.parse.walk import nodes_in
 
 S = TypeVar("S", bound=ast.Statement)
 
@@ -274,15 +272,6 @@ def _report_cascades(context: DdlContext) -> None:
     context.note(f"drop cascades to {len(lines)} other objects", detail="\n".join(listed))
 
 
-def _warn_of_xid8(context: DdlContext, node: ast.Statement) -> None:
-    """Tell the user that the catalog does not remember the name xid8, so that large values count as invalid."""
-    names = (one for one in nodes_in(node) if isinstance(one, ast.TypeName) and one.name == "xid8")
-    if any(names_xid8(context.statement(), name) for name in names):
-        context.warn(
-            "type xid8 is stored as bigint, so ON_ERROR and ON ERROR treat values from 2^63 on as invalid"
-        )
-
-
 async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
     before = context.catalog
     statement = STATEMENTS[type(node)]
@@ -299,8 +288,6 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
         owner = find_role(context, node.role or "")
         with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
-    elif context.changed and tag.startswith(("CREATE", "ALTER", "SELECT")):
-        _warn_of_xid8(context, node)
     if context.cascaded:
         _report_cascades(context)
     catalog = context.catalog if context.changed else None

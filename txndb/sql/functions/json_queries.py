@@ -18,7 +18,7 @@ from txndb.sql.types.core import BOOL, INT4, JSON, JSONB, SqlType, lookup_type
 from txndb.sql.types.json import path, pathtimes
 from txndb.sql.types.json.pathtimes import PathDateTime
 from txndb.sql.types.json.text import dump, load
-from txndb.sql.types.textio import format_text, parse_text, refuse_large_xid8
+from txndb.sql.types.textio import format_text, parse_text
 
 FOUND, EMPTY, FAILED = range(3)
 """The outcomes of a query function."""
@@ -56,13 +56,11 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
     raises_on_error: bool
     keeps_json_text: bool = False
     """Whether JSON_VALUE spells booleans and times as JSON does. PostgreSQL does so for a domain with constraints."""
-    returns_xid8: bool = False
 
     def evaluate(
         self, ctx: EvalContext, root: Any, json_path: str, variables: Variables
     ) -> tuple[int, Datum]:
         """Return the outcome, and the result if that is `FOUND`."""
-        items: list[Any] = []
         try:
             items = path.items_of(root, json_path, variables, ctx, only_any=self.name == "json_exists")
             if self.name == "json_exists":
@@ -72,8 +70,6 @@ class QueryFunction(msgspec.Struct, frozen=True, kw_only=True):
                     ctx, items
                 )
         except SqlError as error:
-            if self.returns_xid8 and items:
-                refuse_large_xid8(error)
             if self.raises_on_error or not path.is_data_error(error):
                 raise
             return FAILED, None

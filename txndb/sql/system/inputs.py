@@ -37,7 +37,7 @@ from txndb.sql.types.core import (
     type_owner,
 )
 from txndb.sql.types.nested.records import class_of
-from txndb.sql.types.textio import INPUT_ERRORS, refuse_large_xid8
+from txndb.sql.types.textio import INPUT_ERRORS
 
 _ERROR_COLUMNS: Final = tuple((TEXT, name) for name in ("message", "detail", "hint", "sql_error_code"))
 
@@ -89,10 +89,7 @@ def _error_of(env: EvalContext, read: Callable[[], Datum], type_: SqlType, domai
 
 def _input_error(env: EvalContext, text: str, type_name: str) -> SqlError | None:
     type_, domain_id = _named_type(env, type_name)
-    error = _error_of(env, lambda: parse_text(type_, text, env), type_, domain_id)
-    if error is not None and not env.semantics.is_stored and parse_type_name(type_name).name == "xid8":
-        refuse_large_xid8(error)
-    return error
+    return _error_of(env, lambda: parse_text(type_, text, env), type_, domain_id)
 
 
 def _is_valid(env: EvalContext, text: str, type_name: str) -> bool:

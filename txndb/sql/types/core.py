@@ -205,6 +205,8 @@ UUID: Final = _basic(2950, 2951, "uuid", "U", values.UUID)
 INT2: Final = _ranked(21, 1005, "int2", "N", values.INT2, "smallint")
 INT4: Final = _ranked(23, 1007, "int4", "N", values.INT4, "integer")
 INT8: Final = _ranked(20, 1016, "int8", "N", values.INT8, "bigint")
+XID8: Final = INT8.with_typmod(64)
+"""`xid8` is a `bigint` with a modifier, which only changes its name and the error for input that is too large."""
 OID: Final = _ranked(26, 1028, "oid", "N", values.OID, preferred=True)
 FLOAT4: Final = _ranked(700, 1021, "float4", "N", values.FLOAT4, "real", comparisons=False)
 FLOAT8: Final = _ranked(
@@ -572,6 +574,8 @@ def format_type(oid: int, typmod: int | None = None) -> str:
         return format_type(found.element, typmod) + "[]"
     if oid == BPCHAR.oid and typmod == -1:
         return "bpchar"
+    if (oid, typmod) == (XID8.oid, XID8.typmod):
+        return "xid8"
     name = DEFINITIONS[oid].title or found.name
     modifier = _modifier_of(oid)
     return name if typmod is None or typmod < 0 or modifier is None else modifier.spell(name, typmod)

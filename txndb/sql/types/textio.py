@@ -35,6 +35,7 @@ from txndb.sql.types.core import (
     REG_OIDS,
     TIMESTAMP,
     TIMESTAMPTZ,
+    XID8,
     SqlType,
     find_type,
     format_type,
@@ -124,10 +125,22 @@ def text_parser(sql_type: SqlType) -> Parser:
     if sql_type.oid == INTERVAL.oid:
         # The modifier also gives the unit of a bare number, as in INTERVAL '5' DAY.
         return interval.interval_parser(sql_type.typmod)
+    if XID8.oid in (sql_type.oid, sql_type.element):
+        return partial(_parse_xid8, base)
     apply = typmod_applier(sql_type, explicit=False)
     if apply is None:
         return base
     return lambda text, ctx: apply(base(text, ctx))
+
+
+def _parse_xid8(parse_bigint: Parser, text: str, ctx: EvalContext) -> Datum:
+    """Raise 0A000 for a value that is too large, since it need not be invalid and must not be skipped."""
+    try:
+        return parse_bigint(text, ctx)
+    except SqlError as error:
+        if error.code != SqlState.NUMERIC_VALUE_OUT_OF_RANGE:
+            raise
+        raise FeatureNotSupportedError("xid8 values beyond the range of bigint are not supported") from None
 
 
 def _parse_composite(oid: int, text: str, ctx: EvalContext) -> Record:
@@ -327,9 +340,3 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
     if digits := _SAFE_DIGITS.get(sql_type.oid):
         return lambda data: int(data) if len(data) <= digits and data.isdigit() else decode(data)
     return decode
-
-
-def refuse_large_xid8(error: SqlError) -> None:
-    """Raise 0A000 if reading an xid8 as a bigint failed for its size, since such input need not be invalid."""
-    if error.code == SqlState.NUMERIC_VALUE_OUT_OF_RANGE:
-        raise FeatureNotSupportedError("xid8 values beyond the range of bigint are not supported")

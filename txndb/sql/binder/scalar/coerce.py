@@ -48,6 +48,7 @@ from txndb.sql.types.core import (
     TEXT,
     UNKNOWN,
     VARCHAR,
+    XID8,
     SqlType,
     array_of,
     element_of,
@@ -367,20 +368,23 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
         raise sql_error(
             SqlState.INVALID_SCHEMA_NAME, f'schema "{name.parts[0]}" does not exist', position=name.pos
         )
-    if name.name == "xid8":  # pg_current_xact_id() returns a bigint.
-        name = msgspec.structs.replace(name, parts=("int8",))
+    is_xid8 = name.name == "xid8"
     try:
         # ("bpchar" is the parser's name for CHAR, which has a length; "char" in quotes is the one-byte type)
-        found = lookup_type(name.name, modifiers, quoted=True)
+        found = lookup_type("int8" if is_xid8 else name.name, modifiers, quoted=True)
     except TxndbError as error:
         error.position = error.position or name.pos
         raise
+    if is_xid8 and _remembers_xid8(st):
+        found = XID8
     return array_of(found.base).with_typmod(found.typmod) if name.array_dims else found
 
 
-def names_xid8(st: BindContext, name: ast.TypeName) -> bool:
-    """Return whether a name stands for the built-in xid8 or its array type, which have only the range of bigint."""
-    return name.name == "xid8" and not name.oid and _stored_type(st, name) is None
+def _remembers_xid8(st: BindContext) -> bool:
+    """Whether `xid8` differs from `bigint` here. A function that an index calls must compute what it always did."""
+    if st.resolver is None and st.context.semantics.is_stored:
+        return False
+    return st.cluster_version >= Since.XID8_COLUMNS
 
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:

@@ -82,7 +82,6 @@ def query_function(name: str, target: Target, clauses: Clauses) -> QueryFunction
     return QueryFunction(
         name=name,
         result=target.type,
-        returns_xid8=target.is_xid8,
         wrapper=wrapper,
         omits_quotes=omits_quotes,
         raises_on_empty=word_of(clauses, "ON EMPTY") == "ERROR",
@@ -192,7 +191,6 @@ def bind_query_function(binder: BindsExprs, call: ast.FunctionCall) -> Expr:
     # Calls are equal if their names and arguments are, so one argument spells out the clauses.
     words = [f"{one.word} {one.kind}" for one in clauses.values() if one.word]
     words += ["AS JSON TEXT"] * function.keeps_json_text
-    words += ["AS XID8"] * function.returns_xid8
     description = Const(TEXT, " ".join((*passing.names, f"RETURNING {target.type}", *words)))
     args = (description, document, path, *values)
     evaluated = Call(

@@ -7,7 +7,7 @@ from typing import NamedTuple, NoReturn, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.scalar.coerce import coerce, names_xid8, resolve_type_name
+from txndb.sql.binder.scalar.coerce import coerce, resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.functions import make_function
 from txndb.sql.binder.scope import BindContext, BindsExprs
@@ -31,7 +31,6 @@ class Target(NamedTuple):
 
     type: SqlType
     domain_id: int = 0
-    is_xid8: bool = False
 
 
 def clauses_in(items: Iterable[ast.Node]) -> Clauses:
@@ -111,9 +110,7 @@ def bind_target(st: BindContext, name: ast.TypeName, format_: str) -> Target:
     if format_ and type_.category != "S" and type_.oid not in (BYTEA.oid, JSON.oid, JSONB.oid):
         raise FeatureNotSupportedError("cannot use JSON format with non-string output types")
     domain = find_domain(st, name)
-    # A stored definition remembers only bigint, and has to compute what it always did.
-    is_stored = st.binds_definition or st.context.semantics.is_stored
-    return Target(type_, domain.id if domain else 0, not is_stored and names_xid8(st, name))
+    return Target(type_, domain.id if domain else 0)
 
 
 def returning(st: BindContext, clauses: Clauses, default: SqlType) -> Target:

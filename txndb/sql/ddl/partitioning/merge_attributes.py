@@ -32,7 +32,7 @@ def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> Co
 
 def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
     """Raise 42804 unless two columns have the same type."""
-    if (one.type_oid, one.typmod, one.domain_id) != (other.type_oid, other.typmod, other.domain_id):
+    if not one.has_type_of(other) or one.domain_id != other.domain_id:
         raise sql_error(SqlState.DATATYPE_MISMATCH, f'column "{one.name}" has a type conflict')
     if column_type(one).ordering != column_type(other).ordering:
         raise sql_error(SqlState.COLLATION_MISMATCH, f'column "{one.name}" has a collation conflict')

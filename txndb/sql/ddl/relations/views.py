@@ -124,7 +124,7 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
                 f'cannot change name of view column "{before.name}" to "{after.name}"',
                 hint="Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.",
             )
-        if (before.type_oid, before.typmod) != (after.type_oid, after.typmod):
+        if not before.has_type_of(after):
             raise sql_error(
                 SqlState.INVALID_TABLE_DEFINITION, f'cannot change data type of view column "{before.name}"'
             )
