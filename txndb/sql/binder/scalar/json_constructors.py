@@ -59,7 +59,7 @@ def bind_is_json(binder: BindsExprs, node: ast.IsJson) -> Expr:
 def _returned(binder: BindsExprs, value: Expr, clauses: Clauses, default: SqlType) -> Expr:
     """Convert a json value to the type of RETURNING."""
     st = binder.st
-    type_, domain_id, _ = returning(st, clauses, default)
+    type_, domain_id = returning(st, clauses, default)
     if type_.oid == BYTEA.oid:
         text = coerce(st, value, TEXT, Coercion.EXPLICIT)
         value = make_function(st, "convert_to", [text, Const(NAME, "UTF8")], ())
