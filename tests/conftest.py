@@ -19,6 +19,7 @@ pytest_plugins = [
     "tests.support.client.fixtures",
     "tests.support.durations",
     "tests.support.postgres.plugin",
+    "tests.support.sql.aging",
     "tests.support.sql.colocating",
     "tests.support.tiers",
 ]

@@ -97,7 +97,7 @@ def test_index_on_a_call_that_both_modes_compute_alike_serves_both(expression, v
         await rows(session, f"CREATE INDEX shared ON t (({expression}))")
         session.env.scans.clear()
         await rows(session, f"SELECT * FROM t WHERE {expression} = '{value}'")
-        assert [(index_id,) for _, index_id in session.env.scans] == await rows(
+        assert [(oid_of(index_id),) for _, index_id in session.env.scans] == await rows(
             session, "SELECT 'shared'::regclass::oid"
         )
 

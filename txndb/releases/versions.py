@@ -226,3 +226,5 @@ class Since:
 
     XID8_COLUMNS: Final = 19
     """A stored `bigint` may have the modifier that says that it was declared as `xid8`."""
+    STABLE_OIDS: Final = 19
+    """Oids are stored apart from storage ids, and the id counter wraps around (rule D13)."""

@@ -100,7 +100,7 @@ def _value_without_lease(
     self: SequenceCache, sequence: SequenceDesc, *, is_ordered: bool = False
 ) -> int | None:
     """Let a source hand out its block without checking its lease."""
-    block = self._blocks[sequence.id]
+    block = self._blocks[sequence.storage_id]
     if is_ordered and block.is_source:
         block.lease_end_us = self.monotonic_us() + 1_000
     return _cached_value(self, sequence, is_ordered=is_ordered)
@@ -108,7 +108,7 @@ def _value_without_lease(
 
 async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
     """Read a sequence's counter without locking it, so that two nodes can hand out the same numbers."""
-    return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
+    return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.storage_id)]))
 
 
 def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) -> Any:

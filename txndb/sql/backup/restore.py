@@ -20,15 +20,24 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.stored_ids import large_object_roles, renumber_columns, renumber_large_objects
-from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
+from txndb.sql.catalog.descriptors import (
+    Descriptor,
+    IndexDesc,
+    SequenceDesc,
+    TableDesc,
+    decode_descriptor,
+    is_rowid,
+)
 from txndb.sql.catalog.key_versions import needs_key_check, with_local_keys_rejected
 from txndb.sql.catalog.large_objects import LargeObjectStore
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import ROWID_KEY, decode_counter, is_descriptor_key, sequence_key, take_block
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.executor.sequences.counter import without_source
 from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.storage.history import Version
@@ -85,29 +94,48 @@ async def create_objects(
     c: DdlContext, selection: Selection, ids: Mapping[int, int], min_rowid: int = 0
 ) -> None:
     """Store the descriptors of the selected objects under their new ids. `min_rowid` is the floor of new row ids."""
+    before = c.catalog
     selected = list(selection.made.values())
+    if any(
+        before.entry(oid_of(new_id)) for old_id, new_id in ids.items() if old_id not in selection.standing
+    ):
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            "the restore was paused for so long that other objects have taken its oids",
+            hint="Run RESTORE again.",
+        )
     for first in range(0, len(selected), OBJECTS_AT_ONCE):
         batch = [
             renumbered(one, lambda i: ids.get(i, i)) for one in selected[first : first + OBJECTS_AT_ONCE]
         ]
         c.apply([_with_min_rowid(one, min_rowid) for one in batch] if min_rowid else batch)
         await asyncio.sleep(0)
+    await assign_part_oids(c, before)
 
 
 async def assign_ids(
-    selection: Selection, assigned: Mapping[int, int], allocate: Callable[[int], Awaitable[int]]
+    selection: Selection, assigned: Mapping[int, int], allocate: Callable[[int], Awaitable[list[int]]]
 ) -> dict[int, int]:
     """Map the ids in the backup to newly allocated ids, for the objects that the restore creates. Entries that are
     already in `assigned` are kept.
     """
-    used = {database.large_objects_id for database in selection.with_large_objects}
+    storage_ids = {database.large_objects_id for database in selection.with_large_objects}
+    used = set(storage_ids)
+    indexes: list[IndexDesc] = []
     for count, one in enumerate(selection.made.values(), 1):
         used.update((one.id, *ids_in(one)))
+        if isinstance(one, TableDesc):
+            indexes += one.all_indexes
+        elif isinstance(one, SequenceDesc):
+            storage_ids.add(one.counter_id)
         if count % OBJECTS_AT_ONCE == 0:
             await asyncio.sleep(0)
     old = sorted(used - selection.standing.keys() - assigned.keys())
-    first = await allocate(len(old)) if old else 0
-    return {**assigned, **{one: first + at for at, one in enumerate(old)}}
+    storage_ids.update(index.id for index in indexes)
+    ids = dict(assigned)
+    for old_id, new_id in zip(old, await allocate(len(old)) if old else (), strict=True):
+        ids[old_id] = new_id if old_id in storage_ids else oid_of(new_id)
+    return ids | {index.oid: ids[index.id] for index in indexes if not index.object_id}
 
 
 class Restore:
@@ -141,12 +169,12 @@ class Restore:
                 raise sql_error(SqlState.DUPLICATE_DATABASE, message)
         for role_id in await large_object_roles(c.txn, selection, {**new_ids, **selection.standing}):
             selection.add_role(role_id)
-        ids = await assign_ids(selection, new_ids, c.new_ids) | selection.standing
+        ids = await assign_ids(selection, new_ids, c.new_storage_ids) | selection.standing
         c.apply(selection.changed)
         min_rowid = await self._advance_rowid_counter(c)
         for one in selection.made.values():
-            if (counter := self._system.get(sequence_key(one.id))) is not None:
-                c.txn.put(sequence_key(ids[one.id]), without_source(counter))
+            if isinstance(one, SequenceDesc) and (counter := self._system.get(sequence_key(one.storage_id))):
+                c.txn.put(sequence_key(ids[one.storage_id]), without_source(counter))
         await create_objects(c, selection, ids, min_rowid)
         for _, restored in c.catalog.changes_since(before):
             if isinstance(restored, TableDesc):

@@ -25,6 +25,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
 )
 from txndb.sql.catalog.large_objects import LargeObjectStore
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.renumber import holds_object_ids, renumbered
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data.backfill import rewrite_table
@@ -75,7 +76,7 @@ class _Values:
         return self._ids.get(old_id) or self._selection.id_of_unselected(old_id)
 
     def _of_object(self, oid: int) -> int:
-        return oid if oid < FIRST_USER_ID else self._new_id(oid) or oid | NO_OBJECT
+        return oid if oid < FIRST_USER_ID else oid_of(self._new_id(oid)) or oid | NO_OBJECT
 
     def _of_type(self, oid: int) -> int:
         if oid < USER_TYPES:
@@ -120,7 +121,7 @@ async def renumber_columns(c: DdlContext, selection: Selection, ids: Mapping[int
             rewritten = await c.with_new_index_ids(table)
             rewrites.append((table, rewritten))
             pairs = zip(table.all_indexes, rewritten.all_indexes, strict=True)
-            index_ids |= {first.id: final.id for first, final in pairs}
+            index_ids |= {first.id: final.oid for first, final in pairs}
     if rewrites:
         values = _Values(selection, {old_id: index_ids.get(new_id, new_id) for old_id, new_id in ids.items()})
         for table, rewritten in rewrites:

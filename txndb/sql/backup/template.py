@@ -47,13 +47,13 @@ async def copy_template(
     selection = Selection(template.catalog, template.catalog, has_large_objects=template.has_large_objects)
     selection.add_template(template.database, database)
     _keep_shared_objects(c, template, selection)
-    ids = await assign_ids(selection, {}, c.new_ids) | selection.standing
+    ids = await assign_ids(selection, {}, c.new_storage_ids) | selection.standing
     own_sequences = [sequence for sequence in selection.made.values() if isinstance(sequence, SequenceDesc)]
     for sequence, counter in zip(
         own_sequences, await sequences.read(own_sequences, template.view), strict=True
     ):
         c.txn.put(
-            sequence_key(ids[sequence.id]),
+            sequence_key(ids[sequence.storage_id]),
             replace(counter, holders=(), source=0).encode(sequence, c.kv.version_in_use),
         )
     await _copy_rows(c, template, moved_indexes(selection, ids))

@@ -17,7 +17,7 @@ A definition is a tree of `Node`s in which every name is resolved. `binder.defin
     corrected(expression)               an expression that would have an older meaning without this mark
     type(oid, typmod)                   a type or a domain
     constant(type, value)               the value is text, or for types that the catalog defines one of:
-    label(number), object(id), by name(text), array(items), bounds(array, lower bounds),
+    label(number), object(id), by name(text, oid if known), array(items), bounds(array, lower bounds),
     composite(position, value, position, value, …)
 """
 
@@ -29,6 +29,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from txndb.errors import StoreError
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID
 from txndb.sql.types.core import USER_TYPES, type_extension, type_owner
 
@@ -105,6 +106,8 @@ class Definition:
         """Return the definition with each object id in it mapped through `new_id`."""
 
         def change(one: Node) -> Node:
+            if one.kind == "by name" and isinstance(oid := one.fields[-1], int):
+                return node(one.kind, one.fields[0], oid_of(new_id(oid)))
             at = _ID_FIELDS.get(one.kind)
             old = None if at is None else one.fields[at]
             if at is None or not old or not isinstance(old, int):

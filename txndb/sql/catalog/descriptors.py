@@ -1,6 +1,6 @@
 """Descriptors: the structs that the catalog stores, one row per object, encoded with msgspec.
 
-All objects take their id from one counter, so an id is also the object's oid in pg_catalog. A change writes a new
+An object's id is also its oid in pg_catalog, except that an index's is a storage id (`oids`). A change writes a new
 descriptor under the same id. Other objects refer to it by that id. As exceptions, a column holds a copy of its
 collation and of its composite type's attributes, so that a table's descriptor alone determines how rows are stored.
 
@@ -15,8 +15,8 @@ Invariants:
 
 4. An index expression or predicate is a hidden generated column. Such virtual columns come after all stored ones.
 
-5. The place of an index's entries (`TableDesc.location_of`) never changes. A rewrite gives the index a new id, and ids
-   are never reused.
+5. The place of an index's entries (`TableDesc.location_of`) never changes. A rewrite gives the index a new id, and such
+   ids are never reused.
 
 6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.compat`).
 """
@@ -36,6 +36,7 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import (
     INT2,
@@ -154,6 +155,13 @@ class PolicyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     check: Definition | None = None
     uses: tuple[int, ...] = ()
     comment: str = ""
+
+
+class PartOid(msgspec.Struct, frozen=True, array_like=True):
+    """The oid of a constraint, a default or a similar part of an object (see `part_oids`)."""
+
+    key: str
+    id: int
 
 
 class NotNullDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -309,6 +317,12 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """If this EXCLUDE constraint implements a key WITHOUT OVERLAPS, "PRIMARY KEY" or "UNIQUE". Even as a primary
     key it is a secondary index, and the table's rows are stored under hidden row ids.
     """
+    object_id: int = 0
+    """The oid of an index that has been rebuilt under another `id`."""
+
+    @property
+    def oid(self) -> int:
+        return self.object_id or oid_of(self.id)
 
     @property
     def classes(self) -> list[OperatorClass]:
@@ -553,6 +567,7 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     """Whether the table is in the tablespace `txndb_reference` (rule N9). Since cluster version 15."""
     reference_version: int = 0
     """Grows with each commit that writes to or alters a reference table. It is kept when the table stops being one."""
+    part_oids: tuple[PartOid, ...] = ()
 
     def refuse_lost_data(self) -> None:
         """Raise XX001 if the table has lost data."""
@@ -737,6 +752,13 @@ class SequenceDesc(_InSchema, frozen=True, tag="sequence"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     recorded: Recorded = ()
+    counter_id: int = 0
+    """The storage id of a sequence that has been restarted."""
+
+    @property
+    def storage_id(self) -> int:
+        """The id under which the counter is stored, and under which nodes cache its values."""
+        return self.counter_id or self.id
 
     @property
     def lowest(self) -> int:
@@ -760,6 +782,7 @@ class ViewDesc(_InSchema, frozen=True, tag="view"):
     triggers: tuple[TriggerDesc, ...] = ()
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
+    part_oids: tuple[PartOid, ...] = ()
 
     def is_set(self, option: str) -> bool:
         return dict(self.options).get(option) in ("true", "on")
@@ -1015,6 +1038,7 @@ class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
     """The password's expiry, as a TIMESTAMPTZ value."""
     memberships: tuple[Membership, ...] = ()
     comment: str = ""
+    part_oids: tuple[PartOid, ...] = ()
 
 
 def plain_role(role_id: int, name: str, *member_of: int) -> RoleDesc:
@@ -1092,6 +1116,7 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
     subtype_oid: int = 0
     subtype_diff: Callee | None = None
     range_id: int = 0
+    part_oids: tuple[PartOid, ...] = ()
 
     @property
     def is_range(self) -> bool:

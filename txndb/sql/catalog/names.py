@@ -353,7 +353,7 @@ class CatalogNames:
                 return relation.id
             index = context.catalog.index(context.info.database_id, parts[-1], found.id)
             if index is not None:
-                return index[1].id
+                return index[1].oid
             type_ = context.catalog.type(context.info.database_id, parts[-1], found.id)
             if type_ is not None and type_.composite:
                 return type_.id
@@ -405,7 +405,7 @@ class CatalogNames:
             return quote_ident(found.name)
         for table in catalog.tables(self.context.info.database_id):
             for index in table.all_indexes:
-                if index.id == oid:
+                if index.oid == oid:
                     return quote_ident(index.name)
         for virtual in self.context.virtual.tables(self.context.info.postgres):
             if virtual.oid == oid:

@@ -199,7 +199,7 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
         keys.append(multirange_of(found.range_id))
     if isinstance(found, TableDesc):
         for index in found.all_indexes:
-            keys += [index.id, (found.database_id, found.schema_id, index.name)]
+            keys += [index.oid, (found.database_id, found.schema_id, index.name)]
         keys += [statistics_named(found.database_id, found.schema_id, one.name) for one in found.statistics]
     return keys
 

@@ -378,10 +378,10 @@ class Catalog:
         return None
 
     def index_by_id(self, index_id: int) -> tuple[TableDesc, IndexDesc] | None:
-        """Return the index that has this id, with its table."""
+        """Return the index that has this oid, with its table."""
         for table in self._find(index_id):
             for index in table.named_indexes if isinstance(table, TableDesc) else ():
-                if index.id == index_id:
+                if index.oid == index_id:
                     return table, index
         return None
 

@@ -4,16 +4,12 @@ The system key prefix holds the catalog version (a counter that every committed 
 per descriptor, one row per sequence with its next value, and one row per dropped index whose data is still to be
 deleted (left by DROP and TRUNCATE).
 
-Invariants:
-
-1. The version row changes in the same transaction as any descriptor row.
-
-2. Ids are reserved in separate transactions, so that an open DDL transaction does not block others on the id counter.
+The version row changes in the same transaction as any descriptor row.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final
 
@@ -74,6 +70,11 @@ def descriptor_key(object_id: int) -> bytes:
     return _DESCRIPTOR + object_id.to_bytes(8, "big")
 
 
+def id_in_key(key: bytes) -> int:
+    """Return the id in the key of a descriptor or of a sequence's counter."""
+    return int.from_bytes(key[-8:], "big")
+
+
 def name_lock_key(name: object) -> bytes:
     """Return a key that is never stored, but is locked by the statements that would create an object of this name."""
     return SYSTEM + b"\x01name" + blake2b(repr(name).encode(), digest_size=12).digest()
@@ -92,7 +93,7 @@ def is_descriptor_key(key: bytes) -> bool:
 
 
 def sequence_key(sequence_id: int) -> bytes:
-    """Return the key that stores a sequence's next value."""
+    """Return the key that stores the next value of the sequence with this storage id."""
     return _SEQUENCE + sequence_id.to_bytes(8, "big")
 
 
@@ -213,38 +214,17 @@ async def raise_version(txn: Txn) -> int:
     return version
 
 
-async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
-    """Add `count` to the counter at `key` (initially `first`) in a separate transaction; return the old value."""
+async def take_block(kv: KV, key: bytes, count: int, first: int, start_of: Callable[[int], int] = int) -> int:
+    """Reserve `count` values of the counter at `key` (initially `first`) in a separate transaction. Return the first,
+    which `start_of` computes from the counter.
+    """
 
     async def add(txn: Txn) -> int:
         (data,) = await txn.get([key], Lock.EXCLUSIVE)
-        value = first if data is None else decode_counter(data)
+        value = start_of(first if data is None else decode_counter(data))
         txn.put(key, encode_counter(value + count))
         await txn.commit()
         return value
 
     exhausted_message = "could not allocate from a counter: too much contention"
     return await run(kv, add, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
-
-
-class IdAllocator:
-    """Allocates object ids for one node.
-
-    While no other node is creating objects, it reserves ids in advance, which saves most DDL statements a commit. Ids
-    still increase in the order in which objects are created.
-    """
-
-    def __init__(self, kv: KV) -> None:
-        self._kv = kv
-        self._next = self._end = 0
-
-    async def allocate(self, catalog: Catalog, count: int) -> int:
-        """Allocate `count` consecutive ids above those in `catalog`, and return the first."""
-        is_alone = catalog.highest_id < self._next
-        if not is_alone or self._next + count > self._end:
-            size = count + IDS_IN_ADVANCE * is_alone
-            first = await take_block(self._kv, NEXT_ID_KEY, size, FIRST_USER_ID)
-            self._next = first
-            self._end = first + size
-        self._next += count
-        return self._next - count

@@ -56,7 +56,7 @@ class Use(enum.StrEnum):
 _ALL_USES: Final = (Use.RUNNING, Use.WRITTEN, Use.FINISHED)
 _USES_OF_LOCK: Final = (Use.RUNNING, Use.BEFORE_WRITE)
 
-_HARMLESS: Final = frozenset({"acl", "comment", "statistics"})
+_HARMLESS: Final = frozenset({"acl", "comment", "part_oids", "statistics"})
 """The fields, at any depth, that concern no statement which has begun. Nor does it matter that a part becomes valid."""
 _HARMLESS_OF_DATABASE: Final = frozenset(
     {"default_acls", "public_acl", "public_comment", "recorded", "settings"}

@@ -30,10 +30,12 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     TableDesc,
 )
+from txndb.sql.catalog.id_allocator import IdAllocator
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.key_versions import without_key_version
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.snapshot import Catalog, Relation
-from txndb.sql.catalog.store import IdAllocator, garbage_key, write_changes
+from txndb.sql.catalog.store import garbage_key, write_changes
 from txndb.sql.catalog.templates import TemplateSnapshot
 from txndb.sql.catalog.uses import is_harmless
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -156,15 +158,29 @@ class DdlContext:
 
     async def with_new_index_ids(self, table: TableDesc) -> TableDesc:
         """Return the table with new ids for all its indexes, which are therefore empty."""
-        first = await self.new_ids(len(table.all_indexes))
-        primary, *others = (
-            replace(without_key_version(index), id=first + at) for at, index in enumerate(table.all_indexes)
-        )
+        primary, *others = await self.with_new_storage(*map(without_key_version, table.all_indexes))
         return replace(table, primary=primary, indexes=tuple(others))
 
-    async def new_ids(self, count: int) -> int:
-        """Allocate `count` consecutive object ids, and return the first."""
-        return await self._ids.allocate(self.catalog, count)
+    async def with_new_storage(self, *indexes: IndexDesc) -> list[IndexDesc]:
+        """Return the indexes with new ids. They keep their oids, if they have any and the cluster version allows."""
+        keeps_oids = self.kv.version_in_use >= Since.STABLE_OIDS
+        return [
+            replace(index, id=new_id, object_id=index.oid if keeps_oids else index.object_id)
+            for index, new_id in zip(indexes, await self.new_storage_ids(len(indexes)), strict=True)
+        ]
+
+    async def new_storage_ids(self, count: int) -> list[int]:
+        """Allocate ids that were never used. `oid_of` gives a free oid for each."""
+        ids = await self._ids.allocate(self.catalog, count)
+        # If the transaction stays open for a whole epoch, it conflicts with the next user of these oids (rule D9).
+        self.catalog.note(map(oid_of, ids))
+        return ids
+
+    async def new_storage_id(self) -> int:
+        return (await self.new_storage_ids(1))[0]
+
+    async def new_oid(self) -> int:
+        return oid_of(await self.new_storage_id())
 
     def owned(self, made: T, owner_id: int = 0) -> T:
         """Give a new object its owner, which defaults to the current user, and its initial privileges."""

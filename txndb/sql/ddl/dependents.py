@@ -155,7 +155,7 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
             if isinstance(parent, TableDesc):
                 c.apply([without_child(parent, found.id)])
     elif isinstance(found, SequenceDesc):
-        c.txn.delete(sequence_key(found.id))
+        c.txn.delete(sequence_key(found.storage_id))
         if isinstance(table := c.catalog.by_id(found.owner_table_id), TableDesc):
             columns = (
                 replace(k, sequence_id=0, identity="") if k.sequence_id == found.id else k

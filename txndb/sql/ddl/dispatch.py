@@ -31,6 +31,7 @@ from txndb.sql.ddl.integrity.not_nulls import check_not_nulls
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.newer_properties import check_newer_properties
 from txndb.sql.ddl.objects import collations, databases, extensions, text_search, types
+from txndb.sql.ddl.part_oids import assign_part_oids
 from txndb.sql.ddl.partitioning.keys import check_partition_key_types
 from txndb.sql.ddl.placement import tablespaces
 from txndb.sql.ddl.placement.colocation import check_colocated_tables
@@ -223,6 +224,7 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
     check_not_nulls(c, before)
     indexes.check_key_types(c, before)
     check_newer_properties(c, before)
+    await assign_part_oids(c, before)
     store_changes(c, before)
 
 

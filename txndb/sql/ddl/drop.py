@@ -67,7 +67,7 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
         if isinstance(one, TableDesc):
             c.discard(one, *one.all_indexes)
         elif isinstance(one, SequenceDesc):
-            c.txn.delete(sequence_key(one.id))
+            c.txn.delete(sequence_key(one.storage_id))
     if c.kv.version_in_use >= Since.LARGE_OBJECTS:
         c.discard_keys(found.large_object_location)
     c.apply([], [found.id, *(one.id for one in contents)])

@@ -75,7 +75,7 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
             ]
         )
     else:
-        c.apply([c.owned(SchemaDesc(await c.new_ids(1), name, database_id=c.info.database_id), owner.id)])
+        c.apply([c.owned(SchemaDesc(await c.new_oid(), name, database_id=c.info.database_id), owner.id)])
     return "CREATE SCHEMA"
 
 

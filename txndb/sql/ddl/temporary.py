@@ -39,7 +39,7 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str = "PERMANEN
     schema_name = own_schema(c.info)
     found = c.catalog.schema(schema_name, c.info.database_id)
     if found is None:
-        found = SchemaDesc(await c.new_ids(1), schema_name, database_id=c.info.database_id)
+        found = SchemaDesc(await c.new_oid(), schema_name, database_id=c.info.database_id)
         c.apply([found])
     if not c.info.temporary:
         c.info.temporary = schema_name

@@ -12,7 +12,7 @@ from cronsim import CronSim, CronSimError
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.jobs.records import CLOCKS_APART_US, SCHEDULES, JobOwner, id_key
+from txndb.sql.jobs.records import CLOCKS_APART_US, SCHEDULES, JobOwner, id_key, read_jobs
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
@@ -111,6 +111,13 @@ async def read_schedule(view: ReadView, schedule_id: int) -> Schedule | None:
     """Return a schedule, or None if there is none. If `view` is a transaction, this locks the schedule's row."""
     (row,) = await view.get([id_key(SCHEDULES, schedule_id)], Lock.EXCLUSIVE)
     return None if row is None else decode_schedule(row)
+
+
+async def read_owner_ids(view: ReadView) -> set[int]:
+    """Return the ids of the roles and databases of all jobs and schedules, which may outlive them."""
+    owners = [job.owner for job in await read_jobs(view, now_us=0)]
+    owners += [schedule.owner for schedule in await read_schedules(view)]
+    return {owner.role_id for owner in owners} | {owner.database_id for owner in owners}
 
 
 async def read_schedules(view: ReadView) -> list[Schedule]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal
 
-from txndb.sql.catalog.activity import AdvisoryLock, SessionState
-from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.catalog.activity import AdvisoryLock, IndexProgress, SessionState
+from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID, TableDesc
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -149,7 +150,7 @@ def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
         if one.progress is not None and _may_watch(view, one):
             yield _who(one) | {
                 "relid": one.progress.table_id,
-                "index_relid": one.progress.index_id,
+                "index_relid": _index_oid(view, one.progress),
                 "command": "CREATE INDEX CONCURRENTLY",
                 "phase": one.progress.phase,
                 "tuples_total": one.progress.rows_total,
@@ -169,3 +170,9 @@ def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
                 "tablespaces_total": one.copying.parts_total,
                 "tablespaces_streamed": one.copying.parts_done,
             }
+
+
+def _index_oid(view: View, progress: IndexProgress) -> int:
+    table = view.catalog.descriptors.get(progress.table_id)
+    indexes = table.indexes if isinstance(table, TableDesc) else ()
+    return next((index.oid for index in indexes if index.id == progress.index_id), oid_of(progress.index_id))

@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
     recorded,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
+from txndb.sql.catalog.part_oids import label_part
 from txndb.sql.catalog.range_types import range_types
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.tablespaces import BUILT_IN_TABLESPACES, REFERENCE_TABLESPACE, reference_tables
@@ -567,7 +568,7 @@ def pg_enum(view: View) -> Iterator[Row]:
     for stored in view.catalog.types(view.info.database_id):
         for at, label in enumerate(stored.labels, 1):
             yield {
-                "oid": stored.oid + (at << 16),
+                "oid": label_part(stored, at - 1).id,
                 "enumtypid": stored.oid,
                 "enumsortorder": float(at),
                 "enumlabel": label.name,

@@ -22,13 +22,14 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.part_oids import check_part
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.dependencies import Location, locate
 from txndb.sql.system.large_objects import comment_on
-from txndb.sql.system.objects import check_oid, not_null_constraints
+from txndb.sql.system.objects import not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.types.core import INT4, NAME, OID, TEXT
 
@@ -52,13 +53,14 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
             yield ("pg_class", found.id, column.position + 1), column.comment
         if isinstance(found, TableDesc | TypeDesc):
             for at, check in enumerate(found.checks):
-                yield ("pg_constraint", check_oid(found, at), 0), check.comment
+                yield ("pg_constraint", check_part(found, at).id, 0), check.comment
             for oid, constraint, _ in not_null_constraints(catalog, found):
                 yield ("pg_constraint", oid, 0), constraint.comment
         for kind in PARTS.values():
             for part in getattr(found, kind.field, ()) if kind.field not in ("columns", "checks") else ():
                 is_constraint = isinstance(part, IndexDesc) and part.constraint
-                yield ("pg_constraint" if is_constraint else kind.system_catalog, part.id, 0), part.comment
+                oid = part.oid if isinstance(part, IndexDesc) else part.id
+                yield ("pg_constraint" if is_constraint else kind.system_catalog, oid, 0), part.comment
 
 
 def _of_public(catalog: Catalog, database_id: int, shared_comment: str) -> str:

@@ -24,12 +24,13 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.part_oids import check_part, default_part
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.system.builtin import LANGUAGES, OPERATOR_CLASS_BY_TYPE, Builtins, numbered_casts, operator_oid
 from txndb.sql.system.extensions import extension_oid
-from txndb.sql.system.objects import check_oid, default_oid, has_default, not_null_constraints
+from txndb.sql.system.objects import has_default, not_null_constraints
 from txndb.sql.system.relations import Row, View, catalog_oid
 from txndb.sql.system.view_origins import rule_action
 from txndb.sql.types.core import DEFINITIONS, ROW_TYPES, type_extension
@@ -77,16 +78,20 @@ def _located(catalog: Catalog, address: Address) -> Location:
         case "column":
             return "pg_class", found.id, address.key + 1
         case "default":
-            return "pg_attrdef", default_oid(found.id, address.key), 0
+            return "pg_attrdef", default_part(found, address.key).id, 0
         case "check":
-            return "pg_constraint", check_oid(found, [one.name for one in found.checks].index(address.key)), 0
+            return (
+                "pg_constraint",
+                check_part(found, [one.name for one in found.checks].index(address.key)).id,
+                0,
+            )
         case "index":
             index = next(one for one in found.named_indexes if one.id == address.key)
-            return "pg_constraint" if index.constraint else "pg_class", index.id, 0
+            return "pg_constraint" if index.constraint else "pg_class", index.oid, 0
         case "key" if address.key is None:
-            return "pg_constraint", found.primary.id, 0
+            return "pg_constraint", found.primary.oid, 0
         case "key":
-            return "pg_class", (found.referenced_index(*address.key) or found.primary).id, 0
+            return "pg_class", (found.referenced_index(*address.key) or found.primary).oid, 0
         case "rule":
             return "pg_rewrite", found.id, 0
     return PARTS[address.part].system_catalog, address.key, 0
@@ -173,7 +178,7 @@ def _implicit_dependencies(owner: SchemaObject, own: Location) -> Iterator[Row]:
         if owner.composite:
             yield _row(("pg_class", owner.id, 0), own, "i")
         for place in range(len(owner.checks)):
-            yield _row(("pg_constraint", check_oid(owner, place), 0), own, "a")
+            yield _row(("pg_constraint", check_part(owner, place).id, 0), own, "a")
     if isinstance(owner, FunctionDesc) and owner.language == "plpgsql":
         yield _row(own, ("pg_language", LANGUAGES["plpgsql"], 0), "n")
     if isinstance(owner, TableDesc | ViewDesc):
@@ -186,7 +191,7 @@ def _implicit_dependencies(owner: SchemaObject, own: Location) -> Iterator[Row]:
             yield _row(("pg_trigger", trigger.id, 0), own, "a")
     for index in owner.named_indexes if isinstance(owner, TableDesc) else ():
         if index.constraint:
-            yield _row(("pg_class", index.id, 0), ("pg_constraint", index.id, 0), "i")
+            yield _row(("pg_class", index.oid, 0), ("pg_constraint", index.oid, 0), "i")
 
 
 def _of_publications(catalog: Catalog, database_id: int) -> Iterator[Row]:

@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
 from txndb.sql.catalog.parameters import SETTINGS, boolean
+from txndb.sql.catalog.part_oids import check_part
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction, added
@@ -43,7 +44,6 @@ from txndb.sql.system.objects import (
     DEFAULT_TABLESPACE,
     SCHEMA_OIDS,
     check_definition,
-    check_oid,
     constraint_definition,
     default_text,
     domain_checks,
@@ -122,7 +122,7 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
             schema = names.get(table.schema_id, "")
             found[table.id] = (schema, table.name)
             for index in table.named_indexes:
-                found[index.id] = (schema, index.name)
+                found[index.oid] = (schema, index.name)
         for other in catalog.relations(database_id):
             found[other.id] = (names.get(other.schema_id, ""), other.name)
         for type_ in catalog.types(database_id):
@@ -215,8 +215,8 @@ def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
     if found is None:
         found = {}
         for table in context.catalog.tables(context.info.database_id):
-            oids = [index.id for index in table.named_indexes if index is table.primary or index.constraint]
-            oids += [check_oid(table, at) for at in range(len(table.checks))]
+            oids = [index.oid for index in table.named_indexes if index is table.primary or index.constraint]
+            oids += [check_part(table, at).id for at in range(len(table.checks))]
             oids += [oid for oid, _, _ in not_null_constraints(context.catalog, table)]
             oids += [key.id for key in table.foreign_keys]
             oids += [trigger.id for trigger in table.triggers if trigger.constraint]
@@ -280,7 +280,7 @@ def _stored_expression(
         return None
     if kind == "PREDICATE" and key in columns:
         return held_text(context, owner, key, pretty)
-    indexes = {index.id: index for index in owner.indexes}
+    indexes = {index.oid: index for index in owner.indexes}
     if kind == "INDEX" and key in indexes:
         return ", ".join(
             held_text(context, owner, at, pretty) for at in indexes[key].columns if columns[at].hidden

@@ -1,8 +1,7 @@
 """pg_class, pg_attribute, pg_index, pg_constraint and the other catalogs that describe stored objects.
 
-Oids are descriptor ids. An object without an id (a CHECK constraint, a column default) gets an oid above 2^31, derived
-from its table's id and its position, so that it is the same on every node and in every statement. A column's attnum is
-its position + 1: positions are never reused, so neither are attnums.
+`catalog.oids` and `catalog.part_oids` explain the oids. A column's attnum is its position + 1: positions are never
+reused, so neither are attnums.
 """
 
 from __future__ import annotations
@@ -53,6 +52,8 @@ from txndb.sql.catalog.inheritance import (
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, collation_name
 from txndb.sql.catalog.not_nulls import domain_not_null, not_nulls_of, parents_with_not_null
+from txndb.sql.catalog.oids import oid_of
+from txndb.sql.catalog.part_oids import check_part, default_part, not_null_parts
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.tablespaces import tablespace_oid
@@ -79,8 +80,6 @@ DEFAULT_TABLESPACE: Final = 1663
 UTF8: Final = 6
 SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}
 
-_MADE_OIDS: Final = 1 << 31
-_DEFAULTS: Final = 3 << 30
 ACTION_NAMES: Final = {
     "a": "NO ACTION",
     "r": "RESTRICT",
@@ -92,18 +91,6 @@ _DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFE
 _KEY_TYPES: Final = {"PRIMARY KEY": "p", "UNIQUE": "u", "EXCLUDE": "x"}
 _AS_LIBC: Final = {"datlocprovider": "c", "daticulocale": None}
 """How a database of the provider `builtin` looks to clients that do not know that provider."""
-_PLACES: Final = 2048
-_PLACE_MASK: Final = (1 << 30) - 1
-
-
-def check_oid(table: TableDesc | TypeDesc, place: int) -> int:
-    """Return the oid of a table's or a domain's CHECK constraint. `place` is its index in `table.checks`."""
-    return _MADE_OIDS | ((table.id * _PLACES + place) & _PLACE_MASK)
-
-
-def not_null_oid(owner: TableDesc | TypeDesc, place: int) -> int:
-    """Return the oid of the NOT NULL constraint with this index among those of a table or a domain."""
-    return check_oid(owner, _PLACES - 1 - place)
 
 
 def not_null_constraints(
@@ -112,10 +99,12 @@ def not_null_constraints(
     """Yield the oid of each NOT NULL constraint of a table or a domain, the constraint, and the table's column."""
     if isinstance(owner, TableDesc):
         columns = visible_columns(owner)
-        for place, (name, constraint) in enumerate(not_nulls_of(catalog, owner).items()):
-            yield not_null_oid(owner, place), constraint, columns[name]
+        for part, (name, constraint) in zip(
+            not_null_parts(owner), not_nulls_of(catalog, owner).items(), strict=True
+        ):
+            yield part.id, constraint, columns[name]
     elif (of_domain := domain_not_null(owner)) is not None:
-        yield not_null_oid(owner, 0), of_domain, None
+        yield next(not_null_parts(owner)).id, of_domain, None
 
 
 def not_null_definition(constraint: NotNullDesc, column: ColumnDesc | None) -> str:
@@ -123,11 +112,6 @@ def not_null_definition(constraint: NotNullDesc, column: ColumnDesc | None) -> s
         return "NOT NULL"
     attributes = " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not column.not_null)
     return f"NOT NULL {quote_ident(column.name)}{attributes}"
-
-
-def default_oid(table_id: int, position: int) -> int:
-    """The oid of a column's default."""
-    return _DEFAULTS | ((table_id * _PLACES + position) & _PLACE_MASK)
 
 
 # --- relations
@@ -191,7 +175,8 @@ def pg_class(view: View) -> Iterator[Row]:
         }
         for index in table.named_indexes:
             yield {
-                **_stored_class(index.id, index.name, table.schema_id, "I" if table.strategy else "i"),
+                **_stored_class(index.oid, index.name, table.schema_id, "I" if table.strategy else "i"),
+                "relfilenode": 0 if table.strategy else oid_of(index.id),
                 "relhassubclass": bool(table.strategy and table.child_ids),
                 "relispartition": bool(index.parent_id),
                 "relowner": table.owner_id,
@@ -210,6 +195,7 @@ def _other_classes(view: View) -> Iterator[Row]:
         yield {
             **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
             **_owned(view, sequence),
+            "relfilenode": oid_of(sequence.storage_id),
             "relnatts": 3,
             "relpersistence": "t" if view.catalog.is_temporary(sequence) else "p",
             **recorded(sequence),
@@ -321,7 +307,7 @@ def index_attribute_names(catalog: Catalog, table: TableDesc, index: IndexDesc) 
 def _index_attributes(view: View, table: TableDesc, index: IndexDesc) -> Iterator[Row]:
     names = index_attribute_names(view.catalog, table, index)
     for at, column in enumerate(map(table.column_at, (*index.columns, *index.include))):
-        row = {**_column(view, index.id, column), "attname": names[at], "attnum": at + 1}
+        row = {**_column(view, index.oid, column), "attname": names[at], "attnum": at + 1}
         if at >= len(index.columns):
             row["attcollation"] = 0
         elif collation := _key_option(table, index, "indcollation", at):
@@ -406,10 +392,12 @@ def default_text(
 
 def pg_attrdef(view: View) -> Iterator[Row]:
     for table in view.catalog.relations(view.info.database_id):
-        for column in () if isinstance(table, SequenceDesc) else table.columns:
+        if isinstance(table, SequenceDesc):
+            continue
+        for column in table.columns:
             if has_default(column):
                 yield {
-                    "oid": default_oid(table.id, column.position),
+                    "oid": default_part(table, column.position).id,
                     "adrelid": table.id,
                     "adnum": column.position + 1,
                     "adbin": handle("DEFAULT", table.id, column.position),
@@ -446,7 +434,7 @@ def pg_index(view: View) -> Iterator[Row]:
         for index in table.named_indexes:
             keys = list(enumerate(map(table.column_at, index.columns)))
             yield {
-                "indexrelid": index.id,
+                "indexrelid": index.oid,
                 "indrelid": table.id,
                 "indnatts": len(index.columns) + len(index.include),
                 "indnkeyatts": len(index.columns),
@@ -461,7 +449,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indkey": [
                     0 if table.column_at(p).hidden else p + 1 for p in (*index.columns, *index.include)
                 ],
-                "indexprs": handle("INDEX", table.id, index.id)
+                "indexprs": handle("INDEX", table.id, index.oid)
                 if any(table.column_at(p).hidden for p in index.columns)
                 else None,
                 "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
@@ -581,7 +569,7 @@ def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, Typ
     """Yield each domain CHECK constraint with its oid and its domain."""
     for domain in catalog.types(database_id):
         for place, check in enumerate(domain.checks):
-            yield check_oid(domain, place), domain, check
+            yield check_part(domain, place).id, domain, check
 
 
 def pg_constraint(view: View) -> Iterator[Row]:
@@ -651,12 +639,12 @@ def _table_constraints(view: View) -> Iterator[Row]:
                 above = parent_index(view.catalog, table, index)
                 yield {
                     **shared,
-                    "oid": index.id,
+                    "oid": index.oid,
                     "conname": index.name,
                     "contype": _KEY_TYPES[key_kind(table, index)],
                     "conperiod": bool(index.temporal_key),
-                    "conindid": index.id,
-                    **_copy_of(above.id if above and above.constraint else 0, table),
+                    "conindid": index.oid,
+                    **_copy_of(above.oid if above and above.constraint else 0, table),
                     "connoinherit": not (above and above.constraint),
                     "condeferrable": bool(index.deferral),
                     "condeferred": index.deferral == "d",
@@ -667,7 +655,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
         for place, check in enumerate(table.checks):
             yield {
                 **shared,
-                "oid": check_oid(table, place),
+                "oid": check_part(table, place).id,
                 "conname": check.name,
                 "contype": "c",
                 "conenforced": check.enforced,
@@ -719,7 +707,7 @@ def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
         "conenforced": key.enforced,
         "conperiod": key.has_period,
         "convalidated": key.valid,
-        "conindid": index.id if index is not None else 0,
+        "conindid": index.oid if index is not None else 0,
         "confrelid": key.table_id,
         "confupdtype": key.on_update,
         "confdeltype": key.on_delete,
@@ -769,16 +757,16 @@ def constraint_definition(
             return _key_definition(context, key, table, name_of(key.table_id))
     for index in table.named_indexes:
         primary = index is table.primary
-        if index.id == oid and key_kind(table, index) == "EXCLUDE":
+        if index.oid == oid and key_kind(table, index) == "EXCLUDE":
             return _exclusion_definition(context, table, index, pretty)
-        if index.id == oid and (primary or index.constraint):
+        if index.oid == oid and (primary or index.constraint):
             keys = ", ".join(index_column(context, table, index, at) for at in range(len(index.columns)))
             keys += " WITHOUT OVERLAPS" * bool(index.temporal_key)
             kind = key_kind(table, index) + " NULLS NOT DISTINCT" * (not index.nulls_distinct)
             include = f" INCLUDE ({_names(table, index.include)})" if index.include else ""
             return f"{kind} ({keys}){include}{_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
-        if check_oid(table, place) == oid:
+        if check_part(table, place).id == oid:
             return check_definition(context, table, check, pretty)
     for trigger in table.triggers:
         if trigger.id == oid:

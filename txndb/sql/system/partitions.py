@@ -27,7 +27,7 @@ def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int,
         yield table, table.id, list(table.parent_ids)
         for index in table.named_indexes:
             above = parent_index(catalog, table, index)
-            yield table, index.id, [above.id] if above else []
+            yield table, index.oid, [above.oid] if above else []
 
 
 def pg_inherits(view: View) -> Iterator[Row]:

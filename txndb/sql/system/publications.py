@@ -158,7 +158,7 @@ def _is_publishable(context: CatalogContext, oid: int) -> bool | None:
 def _identity_index(context: CatalogContext, oid: int) -> int | None:
     table = by_oid(context, oid)
     index = identity_index(table) if isinstance(table, TableDesc) else None
-    return None if index is None else index.id
+    return None if index is None else index.oid
 
 
 def publication_functions() -> Iterator[CatalogFunction]:

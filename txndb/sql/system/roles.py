@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
-from zlib import crc32
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import LETTERS, as_shown, item_text
 from txndb.sql.catalog.descriptors import BUILT_IN_ROLES, NEWER_ROLE_IDS, PUBLIC, Acl, DatabaseDesc, RoleDesc
+from txndb.sql.catalog.part_oids import membership_part
 from txndb.sql.system.relations import Row, View, handle
 
 _HIDDEN: Final = "********"
-_MEMBERSHIP_OIDS: Final = 1 << 31
 _KINDS: Final = {
     "table": "r",
     "sequence": "S",
@@ -99,7 +98,7 @@ def pg_auth_members(view: View) -> Iterator[Row]:
             grants = tuple(one for one in grants if strongest[one.role_id] is one)
         for one in grants:
             yield {
-                "oid": _MEMBERSHIP_OIDS | crc32(f"{one.role_id} {role.id} {one.grantor_id}".encode()),
+                "oid": membership_part(role, one).id,
                 "roleid": one.role_id,
                 "member": role.id,
                 "grantor": one.grantor_id,

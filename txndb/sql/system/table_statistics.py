@@ -179,7 +179,7 @@ def pg_stat_user_indexes(view: View) -> Iterator[Row]:
         for index in () if table.strategy else table.named_indexes:
             yield {
                 "relid": table.id,
-                "indexrelid": index.id,
+                "indexrelid": index.oid,
                 "schemaname": schema_name(view, table.schema_id),
                 "relname": table.name,
                 "indexrelname": index.name,
@@ -253,8 +253,10 @@ def _sizes(table: TableDesc, summary: TableSummary) -> Iterator[tuple[int, tuple
     if summary.index_id == table.primary.id and (summary.analyses or summary.vacuum_count):
         size_bytes = round(summary.counted_rows * summary.row_bytes)
         yield table.id, (-1 if table.strategy else -(-size_bytes // PAGE_BYTES), _real(summary.counted_rows))
-        for index_id, (entries, size_bytes) in () if table.strategy else summary.index_sizes.items():
-            yield index_id, (-(-size_bytes // PAGE_BYTES), _real(entries))
+        for index in () if table.strategy else table.all_indexes:
+            if index.id in summary.index_sizes:
+                entries, size_bytes = summary.index_sizes[index.id]
+                yield index.oid, (-(-size_bytes // PAGE_BYTES), _real(entries))
 
 
 def with_sizes(pg_class: Relation, rows: Rows) -> Rows:

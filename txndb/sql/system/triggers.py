@@ -15,11 +15,12 @@ from txndb.sql.catalog.descriptors import (
     TriggerDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.part_oids import disabled_key_part
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.builtin import function_oid
-from txndb.sql.system.objects import check_oid, schema_name
+from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
@@ -53,7 +54,7 @@ def _disabled_keys(source: View | CatalogContext) -> Iterator[tuple[int, TableDe
     for table in tables:
         for place, key_id in enumerate(table.disabled_key_ids):
             if key_id in keys:
-                yield check_oid(table, place), table, keys[key_id]
+                yield disabled_key_part(table, place).id, table, keys[key_id]
 
 
 def pg_trigger(view: View) -> Iterator[Row]:

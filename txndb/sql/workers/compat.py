@@ -30,7 +30,7 @@ async def restore_without_job(session: Session, steps: RestoreSteps, block: Bloc
     """Run a whole restore in the transaction of `block`."""
     context = await ddl_context(session, block, "RESTORE")
     selection = steps.select(context.catalog)
-    ids = await assign_ids(selection, {}, context.new_ids)
+    ids = await assign_ids(selection, {}, context.new_storage_ids)
     if moved := moved_indexes(selection, ids):
         async with IndexWriter(context.kv, context.txn, list(moved.values())) as writer:
             await writer.flush()

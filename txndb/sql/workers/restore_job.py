@@ -184,7 +184,7 @@ class _RestoreRun:
         async def finish(block: Block) -> None:
             c = await ddl_context(self._session, block, "RESTORE")
             selection = self.select(c.catalog)
-            ids = await assign_ids(selection, self._details.ids, c.new_ids)
+            ids = await assign_ids(selection, self._details.ids, c.new_storage_ids)
             if moved_indexes(selection, ids) != dict(self._details.indexes):
                 raise sql_error(
                     SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,

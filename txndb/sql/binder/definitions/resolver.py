@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.releases.versions import BINARY_VERSION, Since
 from txndb.sql.binder.definitions.constants import stored_value
 from txndb.sql.binder.definitions.tree_format import KIND_OF, SYNTAX_OF
 from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, nodes_of, references_in
@@ -84,7 +85,10 @@ class Resolver:
     One resolver serves one definition, such as a view's query. Its maps are keyed by the position of a syntax node.
     """
 
-    def __init__(self, context: CatalogContext, env: EvalContext) -> None:
+    def __init__(
+        self, context: CatalogContext, env: EvalContext, cluster_version: int = BINARY_VERSION
+    ) -> None:
+        self._has_stable_oids = cluster_version >= Since.STABLE_OIDS
         self._catalog = context.catalog
         self._env = copy(env)
         self._env.names = CatalogNames(context)
@@ -288,7 +292,7 @@ class Resolver:
             raise
         stored = stored_value(self._catalog, type_, value)
         if type_.name in _BY_NAME and stored == node("label", value) and value >= FIRST_USER_ID:
-            stored = node("by name", str(syntax.value))
+            stored = node("by name", str(syntax.value), *([value] if self._has_stable_oids else []))
         return node("constant", type_node(type_.base), stored)
 
     def _range(self, position: int, alias: str | None) -> Node:

@@ -181,10 +181,13 @@ class Restorer:
         type_ = type_by_oid(type_node.fields[0])
         name = self._load(type_node)
         if isinstance(stored, Node) and stored.kind == "by name":
-            text = str(stored.fields[0])
-        else:
-            self._env = self._env or self.output_context()
-            text = format_text(type_, loaded_value(self.catalog, type_, stored), self._env)
+            # Nothing keeps such an object from being dropped. The constant then means whatever has taken its name.
+            oid = stored.fields[-1]
+            if not isinstance(oid, int) or not (self.catalog.by_id(oid) or self.catalog.index_by_id(oid)):
+                return ast.Cast(ast.Literal("string", str(stored.fields[0])), name)
+            stored = Node("label", (oid,))
+        self._env = self._env or self.output_context()
+        text = format_text(type_, loaded_value(self.catalog, type_, stored), self._env)
         return ast.Cast(ast.Literal("string", text), name)
 
     def output_context(self) -> EvalContext:

@@ -161,7 +161,7 @@ class _Creation:
     async def _define(self, tables: list[list[str]], c: DdlContext) -> SubscriptionDesc:
         await self._check(c)
         is_enabled = self._wanted.is_enabled and not self._creates_slot
-        subscription = c.owned(replace(self._wanted, id=await c.new_ids(1), is_enabled=is_enabled))
+        subscription = c.owned(replace(self._wanted, id=await c.new_oid(), is_enabled=is_enabled))
         subscription = await store(self._session, c, subscription)
         JobState(subscription.job_number).put(c.txn, self._secrets)
         await set_members(c, subscription, tables, copy_data=self._copies)

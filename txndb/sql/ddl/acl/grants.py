@@ -282,7 +282,7 @@ async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
         for schema_id in [c.find_schema(name).id for name in node.schemas] or [0]:
             key = role.id, schema_id, kind
             old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)
-            old = old or DefaultAcl(await c.new_ids(1), *key, _unchanged(*key))
+            old = old or DefaultAcl(await c.new_oid(), *key, _unchanged(*key))
             acl = by_grantee(change.of_list(old.acl, letters, role.id, role.id))
             c.apply([with_default(c.database, replace(old, acl=acl))])
     return "ALTER DEFAULT PRIVILEGES"

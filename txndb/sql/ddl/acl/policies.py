@@ -27,7 +27,7 @@ async def change_policy(c: DdlContext, node: Policy) -> str:
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'policy "{new}" for table "{table.name}" already exists')
     old = kept.pop(node.name, None)
     if node.verb == "CREATE":
-        old = PolicyDesc(await c.new_ids(1), node.name, node.command, node.permissive)
+        old = PolicyDesc(await c.new_oid(), node.name, node.command, node.permissive)
     if old is None:
         c.missing(SqlState.UNDEFINED_OBJECT, f'policy "{node.name}" for table "{table.name}"', node.if_exists)
         return tag

@@ -125,7 +125,7 @@ async def create_role(c: DdlContext, node: CreateRole) -> str:
             _must_hand_out(c, name, "create")
     must_manage(c, plain_role(0, node.name), "create")
     _must_be_free(c, node.name)
-    role = _with_options(c, plain_role(await c.new_ids(1), node.name), options)
+    role = _with_options(c, plain_role(await c.new_oid(), node.name), options)
     c.apply([role])
     if not c.acl_checker.superuser:
         _grant_to_creator(c, role)

@@ -30,7 +30,7 @@ async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     schema_id = await schema_for(c, node.name)
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists')
-    made = c.owned(TypeDesc(await c.new_ids(1), here, schema_id, name, composite=True))
+    made = c.owned(TypeDesc(await c.new_oid(), here, schema_id, name, composite=True))
     for attribute in node.attributes:
         made = _with_attribute(c, made, attribute)
     c.apply([made])

@@ -46,7 +46,7 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
         raise sql_error(
             SqlState.UNDEFINED_OBJECT, f'type "{node.type.name}" does not exist', position=node.type.pos
         )
-    domain = c.owned(TypeDesc(await c.new_ids(1), *place, base_oid=oid, typmod=typmod))
+    domain = c.owned(TypeDesc(await c.new_oid(), *place, base_oid=oid, typmod=typmod))
     check_type_id(domain)
     if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)

@@ -13,6 +13,7 @@ from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.overloads import visible_functions
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import Callee, TypeDesc
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import unlocated
 from txndb.sql.ddl.objects.types import check_type_id, new_type_place
@@ -46,7 +47,7 @@ async def create_range(c: DdlContext, node: CreateRange) -> str:
         raise FeatureNotSupportedError(
             "range types with a canonical function are not supported", position=options["canonical"].pos
         )
-    range_id = await c.new_ids(2)
+    range_id, multirange_id = map(oid_of, await c.new_storage_ids(2))
     range_ = TypeDesc(
         range_id,
         *place,
@@ -59,7 +60,7 @@ async def create_range(c: DdlContext, node: CreateRange) -> str:
         name = options["multirange_type_name"].as_name()
     else:
         name = ast.Name((c.catalog.descriptors[range_.schema_id].name, _multirange_name(range_.name)))
-    multirange = TypeDesc(range_id + 1, *new_type_place(c, name), range_id=range_id)
+    multirange = TypeDesc(multirange_id, *new_type_place(c, name), range_id=range_id)
     check_type_id(multirange)
     c.apply([c.owned(multirange)])
     return "CREATE TYPE"

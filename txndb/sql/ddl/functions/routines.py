@@ -107,7 +107,7 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
         _check_replacement(old, made)
         made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
     else:
-        made = c.owned(replace(made, id=await c.new_ids(1)))
+        made = c.owned(replace(made, id=await c.new_oid()))
     c.apply([made])
     return made
 

@@ -76,7 +76,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     )
     function = _function(c, node.function)
     made = TriggerDesc(
-        old.id if old else await c.new_ids(1),
+        old.id if old else await c.new_oid(),
         node.name,
         function.id if function else 0,
         node.timing,

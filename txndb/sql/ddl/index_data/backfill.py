@@ -437,7 +437,8 @@ async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, val
     `old` and `new` are the descriptors before and after the change. Return `new` with a new primary index id. The
     entries of secondary indexes remain valid.
     """
-    new = replace(new, primary=replace(new.primary, id=await c.new_ids(1)))
+    (primary,) = await c.with_new_storage(new.primary)
+    new = replace(new, primary=primary)
     compute = computing(c, new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
 

@@ -49,7 +49,7 @@ async def create_collation(c: DdlContext, node: CreateCollation) -> str:
         c.duplicate(SqlState.DUPLICATE_OBJECT, f'collation "{name}"', node.if_not_exists)
     else:
         made = CollationDesc(
-            await c.new_ids(1),
+            await c.new_oid(),
             c.info.database_id,
             schema_id,
             name,

@@ -79,9 +79,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             )
     if "oid" in given:
         c.warn(warning("definitions", "oid", "OID"))
-    made = _with_access(
-        c, _with_locale(c, DatabaseDesc(await c.new_ids(1), node.name, role.id), given), given
-    )
+    made = _with_access(c, _with_locale(c, DatabaseDesc(await c.new_oid(), node.name, role.id), given), given)
     made = replace(made, versions=new_versions(c, template, given))
     if template is None:
         c.apply([made])
@@ -156,7 +154,7 @@ async def _create_from_empty_template(c: DdlContext, template: DatabaseDesc, dat
         c.needs("copies of a template database", version=Since.TEMPLATE_COPIES)
     c.apply([database])
     for extension in extensions:
-        c.apply([replace(extension, id=await c.new_ids(1), database_id=database.id, listed=False)])
+        c.apply([replace(extension, id=await c.new_oid(), database_id=database.id, listed=False)])
 
 
 async def store_template(c: DdlContext, name: str) -> None:
@@ -166,7 +164,7 @@ async def store_template(c: DdlContext, name: str) -> None:
         and c.kv.version_in_use >= Since.RECORDED_OPTIONS
         and not c.catalog.database(name)
     ):
-        c.apply([replace(BUILT_IN_TEMPLATES[name], id=await c.new_ids(1))])
+        c.apply([replace(BUILT_IN_TEMPLATES[name], id=await c.new_oid())])
 
 
 async def store_named_templates(c: DdlContext, node: ast.Statement) -> None:

@@ -64,7 +64,7 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
         await _require(c, name, node)
     place = c.info.database_id, _schema_id(c, schema)
     _check_member_schema(available, place[1])
-    c.apply([c.owned(ExtensionDesc(await c.new_ids(1), *place, node.name, version, available.comment))])
+    c.apply([c.owned(ExtensionDesc(await c.new_oid(), *place, node.name, version, available.comment))])
     return "CREATE EXTENSION"
 
 
@@ -125,5 +125,5 @@ async def comment_extension(c: DdlContext, name: ast.Name, text: str) -> None:
     found = find_extension(c, name)
     assert found is not None
     if text != found.comment:
-        stored_id = await c.new_ids(1) if found.id == PLPGSQL.id else found.id
+        stored_id = await c.new_oid() if found.id == PLPGSQL.id else found.id
         c.apply([replace(found, id=stored_id, comment=text)])

@@ -108,7 +108,7 @@ async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
     if c.catalog.search_object(made.database_id, DESCRIPTORS[kind], made.name, made.schema_id):
         # PostgreSQL reports this as a violation of its catalog's index, and scripts catch that error.
         raise sql_error(SqlState.UNIQUE_VIOLATION, f'{NOUNS[kind]} "{made.name}" already exists')
-    c.apply([c.owned(replace(made, id=await c.new_ids(1)))])
+    c.apply([c.owned(replace(made, id=await c.new_oid()))])
     return f"CREATE {node.kind}"
 
 

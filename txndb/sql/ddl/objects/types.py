@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.ddl.context import DdlContext
@@ -43,7 +44,7 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
                 detail=f"Key (enumtypid, enumlabel)=({node.name.name}, {label}) already exists.",
             )
     labels = tuple(EnumLabel(at * GAP, label) for at, label in enumerate(node.labels, 1))
-    enum = TypeDesc(await c.new_ids(1), *place, labels)
+    enum = TypeDesc(await c.new_oid(), *place, labels)
     check_type_id(enum)
     c.apply([c.owned(enum)])
     return "CREATE TYPE"
@@ -53,7 +54,9 @@ def check_type_id(made: TypeDesc) -> None:
     """Raise 54000 if a new type's id is so high that its oid would be taken for another kind of type."""
     if type_owner(made.oid) != made.id:
         raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED, "the cluster has run out of oids for this kind of type"
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            "the cluster has run out of oids for this kind of type",
+            hint=f"Oids are used again from cluster version {Since.STABLE_OIDS} on.",
         )
 
 

@@ -48,7 +48,7 @@ async def create_tablespace(c: DdlContext, node: CreateTablespace) -> str:
     _check_name_free(c, node.name)
     owner = find_role(c, node.owner or "")
     bucket_count = _bucket_count(node.options)
-    c.apply([c.owned(TablespaceDesc(await c.new_ids(1), node.name, bucket_count), owner.id)])
+    c.apply([c.owned(TablespaceDesc(await c.new_oid(), node.name, bucket_count), owner.id)])
     return "CREATE TABLESPACE"
 
 

@@ -46,7 +46,7 @@ async def create_publication(c: DdlContext, node: CreatePublication) -> str:
         c.acl_checker.must_be_superuser("create FOR ALL TABLES publication")
     _check_name_free(c, node.name)
     publication = PublicationDesc(
-        id=await c.new_ids(1),
+        id=await c.new_oid(),
         database_id=c.info.database_id,
         schema_id=0,
         name=node.name,
@@ -162,14 +162,14 @@ async def _with_objects(
     already = f'is already member of publication "{publication.name}"'
     tables = list(publication.tables)
     for listed in listed_tables(c, objects):
-        tables.append(define_member(c, await c.new_ids(1), listed))
+        tables.append(define_member(c, await c.new_oid(), listed))
         if publication.member(listed.table.id) is not None:
             raise sql_error(SqlState.DUPLICATE_OBJECT, f'relation "{listed.table.name}" {already}')
     schemas = list(publication.schemas)
     for schema in new_schemas:
         if publication.has_schema(schema.id):
             raise sql_error(SqlState.DUPLICATE_OBJECT, f'schema "{schema.name}" {already}')
-        schemas.append(PublishedSchema(await c.new_ids(1), schema.id))
+        schemas.append(PublishedSchema(await c.new_oid(), schema.id))
     return replace(publication, tables=tuple(tables), schemas=tuple(schemas))
 
 

@@ -119,7 +119,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
 async def _with_sequence(
     c: DdlContext, table: TableDesc, column: ColumnDesc, options: ast.SequenceOptions | None
 ) -> ColumnDesc:
-    column, sequence = add_sequence(c, table, column, await c.new_ids(1), set(), options)
+    column, sequence = add_sequence(c, table, column, await c.new_oid(), set(), options)
     c.apply([sequence])
     return column
 

@@ -69,7 +69,7 @@ async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstra
             return await _add_check(c, table, node)
         case ast.ForeignKey() as node:
             name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
-            return await add_foreign_key(c, table, node, name, await c.new_ids(1))
+            return await add_foreign_key(c, table, node, name, await c.new_oid())
     raise FeatureNotSupportedError("this constraint is not supported", position=action.pos)
 
 
@@ -169,7 +169,9 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
         name = _key_name(c, table, node.name, [table.name], "pkey")
     primary = replace(key_index(c, 0, name, positions, node), include=_included(table, node))
     if node.using_index is not None:
-        primary = replace(primary, recorded=given.recorded, buckets=given.buckets)
+        primary = replace(
+            primary, id=given.id, object_id=given.object_id, recorded=given.recorded, buckets=given.buckets
+        )
     columns = tuple(
         replace(col, not_null=True) if col.position in positions else col
         for col in table.columns
@@ -188,7 +190,9 @@ async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> Tabl
     name = _key_name(
         c, table, node.name, [table.name, *numbered_apart([*node.columns, *node.include])], "key"
     )
-    index = replace(key_index(c, await c.new_ids(1), name, positions, node), include=_included(table, node))
+    index = replace(
+        key_index(c, await c.new_storage_id(), name, positions, node), include=_included(table, node)
+    )
     await backfill_index(c, table, index)
     return replace(table, indexes=(*table.indexes, index))
 

@@ -30,6 +30,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.catalog.inheritance import visible_columns
 from txndb.sql.catalog.not_nulls import not_nulls_of
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.context import DdlContext
@@ -63,7 +64,7 @@ class _TableBuilder:
         self.name = name
         self.schema_id = schema_id
         self.ids = ids
-        self.id = next(ids)
+        self.id = oid_of(next(ids))
         self.columns: list[ColumnDesc] = []
         self.index_columns: list[ColumnDesc] = []
         """The hidden columns that hold the expressions of indexes copied by LIKE. They have temporary positions from
@@ -83,7 +84,7 @@ class _TableBuilder:
         self.sequences = [replace(one, owner_position=places[one.id]) for one in self.sequences]
 
     def with_sequence(self, column: ColumnDesc, options: ast.SequenceOptions | None = None) -> ColumnDesc:
-        column, sequence = add_sequence(self.c, self, column, next(self.ids), self.taken, options)
+        column, sequence = add_sequence(self.c, self, column, oid_of(next(self.ids)), self.taken, options)
         self.sequences.append(sequence)
         return column
 
@@ -176,8 +177,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     sources = [(like, _like_source(c, like.table)) for like in node.likes]
     wanted = 2 + len(node.columns) * 3 + len(node.constraints) + (node.interleave is not None)
     wanted += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
-    first = await c.new_ids(wanted)
-    table = _TableBuilder(c, name, schema_id, iter(range(first, first + wanted)))
+    table = _TableBuilder(c, name, schema_id, iter(await c.new_storage_ids(wanted)))
     for at in range(len(node.columns) + 1):
         for like, source in sources:
             if like.place == at:
@@ -216,7 +216,7 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         c.apply([made := placed])
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
-        made = await add_foreign_key(c, made, key, key_name, next(table.ids), empty=True)
+        made = await add_foreign_key(c, made, key, key_name, oid_of(next(table.ids)), empty=True)
     await join_parents(c, made, node, parents)
     return "CREATE TABLE"
 
@@ -471,6 +471,7 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
         made = replace(
             index,
             id=next(table.ids),
+            object_id=0,
             stable_id=0,
             parent_id=0,
             valid=True,

@@ -48,7 +48,7 @@ async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> 
 async def _add_later(c: DdlContext, table: TableDesc, node: ast.Constraint) -> TableDesc:
     if isinstance(node, ast.ForeignKey):
         name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
-        return await add_foreign_key(c, table, node, name, await c.new_ids(1), empty=True)
+        return await add_foreign_key(c, table, node, name, await c.new_oid(), empty=True)
     if isinstance(node, ast.Exclude):
         return await add_exclusion(c, table, node)
     assert isinstance(node, ast.PrimaryKey | ast.Unique)

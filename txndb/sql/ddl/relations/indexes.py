@@ -70,7 +70,7 @@ async def create_index(
     if not later and table.stored_width > old.stored_width:
         table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
     index = await with_centroids(c, table, index, locking=not later)
-    index = replace(index, id=await c.new_ids(1), valid=not later)
+    index = replace(index, id=await c.new_storage_id(), valid=not later)
     if later:
         c.unbuilt.append((table.id, index.id))
     else:
@@ -87,7 +87,7 @@ def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
     """
     names = [table.column_at(p).name for p in index.inputs]
     index = replace(without_key_version(index), centroids=())
-    return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="")
+    return names, replace(index, id=0, object_id=0, columns=(), where=-1, valid=True, comment="")
 
 
 def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
@@ -338,7 +338,7 @@ async def _rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[Ind
         table = await rewrite_with_values(c, table, table, stored)
         chosen = [index for index in table.indexes if index in chosen or stored.keys() & index.inputs]
     for index in chosen:
-        made = replace(without_key_version(index), id=await c.new_ids(1), valid=True)
+        (made,) = await c.with_new_storage(replace(without_key_version(index), valid=True))
         made = await with_centroids(c, table, made)
         await backfill_index(c, table, made)
         c.discard(table, index)

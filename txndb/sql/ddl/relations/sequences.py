@@ -31,7 +31,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
     name = node.name.name
     if not c.check_name_free(schema_id, name, node.if_not_exists):
         return "CREATE SEQUENCE"
-    made = c.owned(SequenceDesc(await c.new_ids(1), c.info.database_id, schema_id, name))
+    made = c.owned(SequenceDesc(await c.new_oid(), c.info.database_id, schema_id, name))
     made = with_options(c, with_persistence(c, made, node.persistence), node.options, new=True)
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
@@ -110,16 +110,27 @@ def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDe
 
 
 async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
-    """Restart a sequence. RESTART is transactional, so the sequence gets a new id and a counter that no node has
+    """Restart a sequence. RESTART is transactional, so the sequence gets a new counter, which no node has
     cached. The counter is written at once, because nextval() reads it outside this transaction."""
     _check_position(changed, value)
     await sequence_state(c).cache.set(await renew_sequence(c, changed), (value, False))
 
 
 async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
-    """Give a sequence a new id and counter, so that no node uses values that it cached before."""
-    made = replace(sequence, id=await c.new_ids(1))
-    c.txn.delete(sequence_key(sequence.id))
+    """Give a sequence a new counter, so that no node uses values that it cached before."""
+    if sequence.counter_id or c.kv.version_in_use >= Since.STABLE_OIDS:
+        made = replace(sequence, counter_id=await c.new_storage_id())
+        c.apply([made])
+    else:
+        made = await _with_new_oid(c, sequence)
+    c.txn.delete(sequence_key(sequence.storage_id))
+    await c.concurrency.before_locking_rows(c.catalog, (sequence.id,))
+    return made
+
+
+async def _with_new_oid(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
+    """Replace a sequence by a copy, because nodes before cluster version 19 find the counter by the oid."""
+    made = replace(sequence, id=await c.new_oid())
 
     def new_id(one: int) -> int:
         return made.id if one == sequence.id else one
@@ -127,7 +138,6 @@ async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
     table = c.catalog.by_id(sequence.owner_table_id)
     users: list[Descriptor] = c.catalog.dependents(sequence.id) + ([table] if table else [])
     c.apply([made, *(renumbered(one, new_id) for one in users)], [sequence.id])
-    await c.concurrency.before_locking_rows(c.catalog, (sequence.id,))
     sequence_state(c).follow_restart(sequence.id, made.id)
     return made
 

@@ -48,7 +48,7 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     if not _find(c, [_schema(c, table)], name):
         kinds = tuple(kind for kind in _KINDS if kind in node.kinds)
         made = StatisticsDesc(
-            await c.new_ids(1), name, _listed(c, table, node), () if kinds == _KINDS else kinds
+            await c.new_oid(), name, _listed(c, table, node), () if kinds == _KINDS else kinds
         )
         c.apply([replace(table, statistics=(*table.statistics, made))])
     else:

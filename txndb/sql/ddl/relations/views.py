@@ -13,6 +13,7 @@ from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.queries import QueryBinder
 from txndb.sql.binder.scope import Scope, must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, ViewDesc, column_type, rowid_key
+from txndb.sql.catalog.oids import oid_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import define_query
@@ -68,7 +69,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name}" is not a view')
         c.acl_checker.must_own(old)
         _check_replacement(old, columns)
-    view_id, comment = (old.id, old.comment) if old else (await c.new_ids(1), "")
+    view_id, comment = (old.id, old.comment) if old else (await c.new_oid(), "")
     made = ViewDesc(view_id, c.info.database_id, schema_id, name, tuple(columns), query, (), (), comment)
     made = c.owned(replace(made, options=node.options))
     check_view_options(c, made)
@@ -163,10 +164,10 @@ async def _make(
         replace(column, fields=stored_fields(c.catalog, column.type_oid), domain_id=made.domain_id)
         for column, made in zip(columns, output, strict=True)
     ]
-    first = await c.new_ids(2)
-    rowid, primary = rowid_key(name.name, columns, len(columns), first + 1)
+    table_id, index_id = await c.new_storage_ids(2)
+    rowid, primary = rowid_key(name.name, columns, len(columns), index_id)
     place = c.info.database_id, schema_id, name.name
-    made = c.owned(TableDesc(first, *place, (*columns, rowid), len(columns) + 1, primary, False))
+    made = c.owned(TableDesc(oid_of(table_id), *place, (*columns, rowid), len(columns) + 1, primary, False))
     made = with_storage(c, with_persistence(c, made, node.persistence), node.storage)
     made = in_first_tablespace(c, made, node.storage.tablespace)
     c.apply([made])

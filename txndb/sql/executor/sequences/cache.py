@@ -170,7 +170,7 @@ class SequenceCache:
 
     def cached_value(self, sequence: SequenceDesc, *, is_ordered: bool = False) -> int | None:
         """Return the next value, or None if that would need a wait."""
-        block = self._blocks[sequence.id]
+        block = self._blocks[sequence.storage_id]
         if is_ordered and not block.is_source:
             return None
         usable = block.is_left(_definition(sequence)) and self.monotonic_us() < block.lease_end_us
@@ -179,7 +179,7 @@ class SequenceCache:
     async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
         """Return the next value, after renewing the lease or taking a block. `committed` is the sequence without the
         transaction's own DDL."""
-        block = self._blocks[sequence.id]
+        block = self._blocks[sequence.storage_id]
         draw = Draw(sequence, committed, 1)
         async with block.lock:
             if (value := self.cached_value(sequence)) is not None:
@@ -193,7 +193,7 @@ class SequenceCache:
 
     def _may_keep(self, sequence: SequenceDesc, counter: Counter) -> bool:
         """Whether a locking read that has returned `counter` renews the lease of this node's block."""
-        block = self._blocks[sequence.id]
+        block = self._blocks[sequence.storage_id]
         me = self.node()
         is_listed = counter.holders is None or me in counter.holders
         return (
@@ -207,7 +207,7 @@ class SequenceCache:
 
         With `sources`, the counter must name one of them, and this node then becomes the source.
         """
-        block = self._blocks[draw.sequence.id]
+        block = self._blocks[draw.sequence.storage_id]
         definition = _definition(draw.sequence)
         began_us = self.monotonic_us()
         recalls = block.recalls
@@ -246,7 +246,7 @@ class SequenceCache:
                     block.lease_end_us = began_us + LEASE_US
 
     def sequence_ids(self) -> list[int]:
-        """Return the ids of the sequences of which this node has, or has had, a block."""
+        """Return the storage ids of the sequences of which this node has, or has had, a block."""
         return [key for key in self._blocks if key != ROWIDS]
 
     def forget(self, sequence_ids: Iterable[int]) -> None:
@@ -262,13 +262,13 @@ class SequenceCache:
         first = self.cached_value(draw.sequence, is_ordered=True)
         if first is None:
             return range(0)
-        rest = self._blocks[draw.sequence.id].take_many(draw.count - 1)
+        rest = self._blocks[draw.sequence.storage_id].take_many(draw.count - 1)
         return range(first, rest.stop, rest.step)
 
     async def ordered_values(self, draw: Draw, *, may_claim: bool) -> Drawn:
         """Return values if this node is the source. With `may_claim`, it becomes the source if there is none."""
         sequence = draw.sequence
-        block = self._blocks[sequence.id]
+        block = self._blocks[sequence.storage_id]
         me = self.node()
         sources = (me, 0) if may_claim else (me,)
         async with block.lock:
@@ -307,7 +307,7 @@ class SequenceCache:
 
     def used_count(self, sequence: SequenceDesc) -> int:
         """Return how many values this process has handed out, to its own sessions and to other nodes."""
-        block = self._blocks[sequence.id]
+        block = self._blocks[sequence.storage_id]
         return block.used_earlier + block.used
 
     # --- hidden row ids
@@ -357,14 +357,14 @@ class SequenceCache:
         return found
 
     async def _locked(self, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
-        return self._counter(sequence, *await txn.get([sequence_key(sequence.id)], lock))
+        return self._counter(sequence, *await txn.get([sequence_key(sequence.storage_id)], lock))
 
     async def _run(self, work: Callable[[Txn], Awaitable[T]]) -> T:
         exhausted_message = "could not allocate from a counter: too much contention"
         return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
     async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
-        txn.put(sequence_key(sequence.id), counter.encode(sequence, self._kv.version_in_use))
+        txn.put(sequence_key(sequence.storage_id), counter.encode(sequence, self._kv.version_in_use))
         await txn.commit()
 
     async def _take_values(
@@ -412,7 +412,7 @@ class SequenceCache:
         try:
             async with asyncio.timeout(LEASE_WAIT_S):
                 while True:
-                    if uses := await self._ask(node, BlockQuestion([sequence.id], True)):
+                    if uses := await self._ask(node, BlockQuestion([sequence.storage_id], True)):
                         return uses[0]
                     await asyncio.sleep(RECALL_AGAIN_S)
         except TimeoutError:
@@ -441,14 +441,14 @@ class SequenceCache:
         """Return the counters, each with the last value that was handed out. If the node that took the last block
         does not report that value, the end of the block is used. `view` selects the stored counters of an earlier time.
         """
-        keys = [sequence_key(one.id) for one in sequences]
+        keys = [sequence_key(one.storage_id) for one in sequences]
         stored = await (view or self._kv.snapshot()).get(keys) if keys else []
         counters = list(map(self._counter, sequences, stored))
         places: dict[int, list[int]] = {}
         for at, counter in enumerate(counters):
             places.setdefault(counter.holders[-1] if counter.holders else self.node(), []).append(at)
         for node, some in places.items():
-            uses = await self._ask(node, BlockQuestion([sequences[at].id for at in some], False))
+            uses = await self._ask(node, BlockQuestion([sequences[at].storage_id for at in some], False))
             for at, use in zip(some, uses or (), strict=False):
                 counters[at] = as_used(counters[at], use)
         return counters
@@ -458,7 +458,9 @@ class SequenceCache:
 
         That restriction means that it never waits for another node.
         """
-        cached = [one for one in sequences if one.id in self._blocks and self._blocks[one.id].values]
+        cached = [
+            one for one in sequences if one.storage_id in self._blocks and self._blocks[one.storage_id].values
+        ]
         for sequence, counter in zip(cached, await self.read(cached), strict=True):
             if counter.holders == (self.node(),):
                 await self.set(sequence)

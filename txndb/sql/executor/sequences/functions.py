@@ -85,7 +85,7 @@ class SequenceState:
     def record_ahead(self, sequence: SequenceDesc, values: range) -> None:
         """Add values to the recording, for the statement's next run."""
         assert self._drawn is not None
-        self._drawn += [(sequence.id, value) for value in values]
+        self._drawn += [(sequence.storage_id, value) for value in values]
 
     def stop_recording(self) -> None:
         self._drawn = None
@@ -105,18 +105,18 @@ class SequenceState:
     def nextval(self, sequence: SequenceDesc) -> int:
         drawn = self._drawn
         if drawn and self.ordered is not None:
-            _bring_forward(drawn, self._replayed, sequence.id)
+            _bring_forward(drawn, self._replayed, sequence.storage_id)
         at = self._replayed
         if (
             drawn is not None
             and at < len(drawn)
-            and drawn[at][0] == sequence.id
+            and drawn[at][0] == sequence.storage_id
             and not self.are_values_void()
         ):
             value: int | None = drawn[at][1]
-        elif self.demand is not None and (fetched := self.demand.fetched.get(sequence.id)):
+        elif self.demand is not None and (fetched := self.demand.fetched.get(sequence.storage_id)):
             value = fetched[0]
-            self.demand.fetched[sequence.id] = fetched[1:]
+            self.demand.fetched[sequence.storage_id] = fetched[1:]
         else:
             value = self.cache.cached_value(
                 sequence, is_ordered=self.ordered is not None and sequence.cache == 1
@@ -127,9 +127,9 @@ class SequenceState:
             self.demand.counts[sequence.id] -= 1
         if drawn is not None:
             keeps_other = (
-                drawn and at < len(drawn) and drawn[at][0] != sequence.id and self.ordered is not None
+                drawn and at < len(drawn) and drawn[at][0] != sequence.storage_id and self.ordered is not None
             )
-            drawn[at : at if keeps_other else at + 1] = [(sequence.id, value)]
+            drawn[at : at if keeps_other else at + 1] = [(sequence.storage_id, value)]
             self._replayed = at + 1
         self.current[sequence.id] = value
         self.last = sequence.id
@@ -151,7 +151,7 @@ class SequenceState:
             raise DrawNeededError(draw)
         values = wait(self.ordered.next_values(draw))
         if demand is not None:
-            demand.fetched[sequence.id] = values[1:]
+            demand.fetched[sequence.storage_id] = values[1:]
         return values[0]
 
     async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:
@@ -163,7 +163,9 @@ class SequenceState:
         """The sequence as other sessions see it: the running transaction may have altered it."""
         base = self._info.running.catalog_use.base if self._info.running is not None else None
         found = base.descriptors.get(sequence.id) if base is not None else None
-        return found if isinstance(found, SequenceDesc) else sequence
+        return (
+            found if isinstance(found, SequenceDesc) and found.storage_id == sequence.storage_id else sequence
+        )
 
     def _forget_dropped(self) -> None:
         running = self._info.running
@@ -178,7 +180,7 @@ class SequenceState:
         self._kept_count = len(self.current)
 
     def follow_restart(self, old_id: int, new_id: int) -> None:
-        """Carry currval() over to a sequence's new id, which ALTER SEQUENCE … RESTART assigns."""
+        """Carry currval() over to a sequence's new id, which RESTART assigns before cluster version 19."""
         if old_id in self.current:
             self.current[new_id] = self.current[old_id]
 

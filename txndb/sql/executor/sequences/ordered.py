@@ -83,7 +83,7 @@ class OrderedSequences:
         """Ask the presumed source. If it gives no values, find or become the source for the next try."""
         cache = self._cache
         sequence = draw.sequence
-        hint = self._hints.pop(sequence.id, None)
+        hint = self._hints.pop(sequence.storage_id, None)
         if hint is None:
             values, source = await cache.ordered_values(draw, may_claim=True)
         else:
@@ -94,14 +94,14 @@ class OrderedSequences:
             if not values and source == hint.source:
                 source = await cache.move_source(sequence, source, cache.node())
         if source not in (0, cache.node()):
-            self._hints[sequence.id] = _Hint(source, sequence, cache.monotonic_us())
+            self._hints[sequence.storage_id] = _Hint(source, sequence, cache.monotonic_us())
         return values
 
     def _take_over_others(self, silent: int) -> None:
         """Wait out all leases of a silent node at once, or a transaction would wait for each of its sequences."""
         for hint in list(self._hints.values()):
             if hint.source == silent:
-                del self._hints[hint.sequence.id]
+                del self._hints[hint.sequence.storage_id]
                 self._spawn(self._take_over(hint), "sequence source")
 
     async def _take_over(self, hint: _Hint) -> None:

@@ -50,19 +50,19 @@ class SequenceSource:
     def _counted(self, caller: int, draw: Draw, drawn: Drawn) -> Drawn:
         sequence = draw.sequence
         if count := len(drawn.values):
-            if sequence.id not in self._tallies:
+            if sequence.storage_id not in self._tallies:
                 used_before = self._cache.used_count(sequence) - count
-                self._tallies[sequence.id] = _Tally(
+                self._tallies[sequence.storage_id] = _Tally(
                     sequence, self._cache.monotonic_us(), used_before, Counter()
                 )
-            self._tallies[sequence.id].by_node[caller] += count
+            self._tallies[sequence.storage_id].by_node[caller] += count
         return drawn
 
     def moves(self, live_nodes: Container[int]) -> Iterator[Coroutine[Any, Any, None]]:
         """End the tallies that are a minute old, and yield a coroutine for each role that should move."""
         for tally in list(self._tallies.values()):
             if self._cache.monotonic_us() - tally.since_us >= TALLY_US:
-                del self._tallies[tally.sequence.id]
+                del self._tallies[tally.sequence.storage_id]
                 [(busiest, count)] = tally.by_node.most_common(1)
                 if (
                     busiest in live_nodes

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.sequences.cache import SequenceCache
 
@@ -30,7 +31,11 @@ class BlockSweeper:
         if catalog is None or now_us < self._due_us:
             return
         self._due_us = now_us + SWEEP_EVERY_US
-        missing = {key for key in self._cache.sequence_ids() if catalog.descriptors.get(key) is None}
+        missing = set(self._cache.sequence_ids()).difference(
+            sequence.storage_id
+            for sequence in catalog.descriptors.values()
+            if isinstance(sequence, SequenceDesc)
+        )
         still_open = self._open_transactions() if missing else set()
         if self._awaited.isdisjoint(still_open):
             self._cache.forget(missing & self._missing)

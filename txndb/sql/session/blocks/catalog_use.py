@@ -504,7 +504,7 @@ class CatalogUse:
         )
 
     async def wait_for_sequence(self, sequence: SequenceDesc) -> SequenceDesc:
-        """Wait for DDL on a sequence, and return the sequence as it is then. RESTART gives it a new id."""
+        """Wait for DDL on a sequence, and return it as it is then. Before version 19, RESTART changes its id."""
         while True:
             catalog = (await self.current_catalog()).tracking(None)
             current = catalog.by_id(sequence.id) or catalog.relation(

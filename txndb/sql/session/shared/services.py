@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
@@ -15,9 +16,9 @@ from txndb.primitives.ids import PROCESSES_MAX, Timestamp
 from txndb.resources.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
+from txndb.sql.catalog.id_allocator import IdAllocator
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.references.cache import ReferenceCache
@@ -25,6 +26,7 @@ from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.executor.sequences.ordered import OrderedSequences
 from txndb.sql.jobs.claims import JobRegistry
+from txndb.sql.jobs.schedules import read_owner_ids
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.lifting import Lifting, confirm_lifting
 from txndb.sql.parse.lists import Folded
@@ -39,6 +41,7 @@ from txndb.sql.session.shared.registry import Sessions, session_functions
 from txndb.sql.session.shared.statement_stats import Statements
 from txndb.sql.statistics.service import StatisticsService
 from txndb.sql.statistics.sizes import RangeSize
+from txndb.sql.statistics.store import read_log
 from txndb.sql.subscriptions.connection import Connection
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.types.match_time import Worker
@@ -212,7 +215,7 @@ class SqlServices:
             **(settings or {}),
         }
         """The node's defaults for session parameters, in the form in which SET stores them."""
-        self.ids = IdAllocator(kv)
+        self.ids = IdAllocator(kv, (read_owner_ids, partial(read_log, after_sequence=0)))
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)
         self.references = ReferenceCache(budget, monotonic_us)
         self.compile_program = compile_program
@@ -233,6 +236,8 @@ class SqlServices:
         self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self._shared: dict[type, object] = {}
+        self.has_unique_oids: set[int] = set()
+        """The ids of the databases that this process has checked for the colliding oids of older releases."""
         self.swept: set[int] = set()
         """The ids of the databases in which this process has already dropped the temporary tables left from before the
         node restarted.

@@ -144,7 +144,7 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
             if valid and not found[0].valid:
                 await test_rows(c, c.current(child), replace(found[0], enforced=True))
         else:
-            await _add_foreign_key(c, child, replace(wanted, id=await c.new_ids(1), parent_id=key.id))
+            await _add_foreign_key(c, child, replace(wanted, id=await c.new_oid(), parent_id=key.id))
 
 
 async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
@@ -184,7 +184,7 @@ async def _clone_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) ->
     child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
     for trigger in parent.triggers:
         if trigger.for_each_row:
-            old = copies.get(trigger.id) or replace(trigger, id=await c.new_ids(1), comment="")
+            old = copies.get(trigger.id) or replace(trigger, id=await c.new_oid(), comment="")
             made = replace(
                 trigger,
                 id=old.id,
