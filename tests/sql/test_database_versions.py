@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.releases.versions import Since
+from txndb.sql.catalog.oids import oid_of
 
 VERSIONS = "SELECT current_setting('txndb.function_version'), current_setting('txndb.stemmer_version')"
 
