@@ -24,3 +24,8 @@ def code(conn, sql):
     with pytest.raises(txndb.Error) as raised:
         conn.execute(sql)
     return raised.value.sqlstate
+
+
+def now(conn):
+    """Return the clause that reads the present state later."""
+    return f"AS OF SYSTEM TIME '{rows(conn, 'SELECT clock_timestamp()')[0][0]}'"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -33,6 +34,7 @@ from txndb.sql.session.ddl_attempts import DdlAttempt, run_in_turn
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.session import Session
 from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.workers import concurrent_index
@@ -62,7 +64,7 @@ async def run_ddl_statement(
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
         return await _build_as_job(session, node, source, wait_us)
     outcome = await session.transactions.autocommit(
-        lambda own: _ddl_in(session, node, source, own, params), lock_wait_us=wait_us
+        lambda own: ddl_in(session, node, source, own, params), lock_wait_us=wait_us
     )
     if outcome.unbuilt:
         await concurrent_index.build_indexes(
@@ -92,7 +94,7 @@ async def _ddl_in_block(
     read_mode = block.state.read_mode
     discards_rows = read_mode is not ReadMode.SERIALIZABLE and isinstance(node, ast.Truncate | ast.Drop)
     catalog_use = block.catalog_use
-    outcome = await _ddl_in(session, node, source, block, params)
+    outcome = await ddl_in(session, node, source, block, params)
     before = outcome.before
     if outcome.catalog is not None:
         assert catalog_use.base is not None and catalog_use.catalog is not None
@@ -116,7 +118,7 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
     claim = services.jobs.claim(record)
 
     async def define(block: Block) -> DdlOutcome:
-        outcome = await _ddl_in(session, node, source, block)
+        outcome = await ddl_in(session, node, source, block)
         if outcome.unbuilt:
             store_job(
                 block.write_txn(outcome.tag), record, concurrent_index.IndexBuildDetails(outcome.unbuilt)
@@ -133,15 +135,27 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
     return Result(outcome.tag)
 
 
-async def _ddl_in(
-    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
+async def ddl_in(
+    session: Session,
+    node: ast.Statement,
+    source: Source,
+    block: Block,
+    params: Sequence[Datum] = (),
+    perform: Callable[[DdlContext, ast.Statement], Awaitable[DdlOutcome]] | None = None,
 ) -> DdlOutcome:
-    tag = STATEMENTS[type(node)].name
+    """Run a DDL statement in a transaction. `perform` does the work of one that `ddl.dispatch` does not know."""
+    tag = "DDL" if perform else STATEMENTS[type(node)].name
     if isinstance(node, ast.CreateDatabase):  # A long copy must not depend on the session's kind of snapshot.
         block.set_isolation("serializable", session.context.info.postgres)
     block.write_txn(tag)
     catalog_use = block.catalog_use
     await catalog_use.catch_up()
+    if isinstance(node, ast.CreateTableAs) and historical_query(node):
+        if routines_of(session.env).call_stack.places:
+            raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
+        past_rows = PastRows(session.transactions, block, node, source.param_types)
+        async with past_rows.read(params, executes=node.with_data) as query:
+            return await ddl_in(session, replace(node, query=query), source, block, params)
 
     async def run(attempt: DdlAttempt) -> tuple[DdlContext, DdlOutcome, ExecContext | None]:
         context = partial(ddl_context, session, block, tag, attempt)
@@ -156,7 +170,7 @@ async def _ddl_in(
         if c.catalog.has_functions and isinstance(node, ast.Truncate):
             fired = await before_truncate(c, node)
             c = await context()
-        outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
+        outcome = await (perform or (run_with_functions if c.catalog.has_functions else run_ddl))(c, node)
         await attempt.settle(c.catalog)
         return c, outcome, fired
 

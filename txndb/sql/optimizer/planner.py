@@ -236,7 +236,9 @@ def _refuse_nested_as_of(bind_context: BindContext, bound: Rewritten) -> None:
     for as_of in bind_context.as_of_clauses:
         if as_of is not bound.as_of:
             raise FeatureNotSupportedError(
-                "AS OF SYSTEM TIME is supported on a whole query only", position=as_of.pos
+                "AS OF SYSTEM TIME is supported on a whole query only",
+                hint="Outside functions, it may also be on the query of INSERT or CREATE TABLE AS.",
+                position=as_of.pos,
             )
 
 

@@ -14,6 +14,7 @@ from txndb.errors.retry_causes import RetryCause
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.definitions.resolver import name_derived_columns, name_stored_columns
 from txndb.sql.binder.definitions.restorer import restore
+from txndb.sql.binder.query.computed_rows import ComputedRows, bind_computed_rows
 from txndb.sql.binder.query.inheritance import (
     TABLEOID,
     expand_inheritance,
@@ -118,6 +119,8 @@ def _item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope
             return _function(binder, item, scope, lateral)
         case ast.Join():
             return _join(binder, item, scope, lateral)
+        case ComputedRows():
+            return bind_computed_rows(binder.st, item, scope)
     raise FeatureNotSupportedError("this FROM item is not supported", position=item.pos)
 
 

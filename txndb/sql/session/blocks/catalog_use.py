@@ -141,11 +141,11 @@ class CatalogUse:
 
     # --- taking and renewing the lease
 
-    async def current_catalog(self, *, past: bool = False) -> Catalog:
+    async def current_catalog(self, *, past: bool = False, today: Catalog | None = None) -> Catalog:
         """Return the catalog that statements resolve names in, including the transaction's own DDL.
 
         The first call takes a catalog lease. With `past`, that is the catalog as of the snapshot's timestamp, with
-        today's privileges.
+        today's privileges. A caller that already has the newest committed catalog passes it as `today`.
         """
         if self.catalog is None:
             leases = self._services.leases
@@ -153,7 +153,11 @@ class CatalogUse:
             if past:
                 self._state.reads_past = True
                 lease = await leases.acquire_at(self._view)
-                lease.catalog = await _with_present_privileges(self._services, lease.catalog)
+                lease.catalog = (
+                    await _with_present_privileges(self._services, lease.catalog)
+                    if today is None
+                    else with_privileges_of(today, lease.catalog)
+                )
             else:
                 cached = leases.cached(age)
                 lease = (

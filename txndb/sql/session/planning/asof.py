@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import TypeGuard
+from typing import Final, TypeGuard
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import FeatureNotSupportedError, sql_error
@@ -18,10 +18,13 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.store import SYSTEM
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.session.shared.services import SqlServices
-from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
+from txndb.sql.types.core import INTERVAL, TEXT, TIMESTAMPTZ, SqlType, lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
+
+_MICROSECONDS_MAX: Final = 10**17
 
 
 def as_of_timestamp(
@@ -53,14 +56,14 @@ def as_of_wall_us(
     now_us = services.wall_us()
     if isinstance(value, Decimal | int) and not isinstance(value, bool):
         at_us = trusted_now_us(services) - int(value) if negative else int(value)
-        if abs(at_us) > 10**17:
+        if abs(at_us) > _MICROSECONDS_MAX:
             at_us //= 1000  # nanoseconds
         return _checked_time(at_us, now_us, node)
-    if not isinstance(value, str):
+    if not isinstance(value, str | Interval):
         raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
-    text = value.strip()
-    if text[:1] in ("-", "+"):
-        interval = types.parse_text(lookup_type("interval"), text, env)
+    text = value.strip() if isinstance(value, str) else ""
+    if isinstance(value, Interval) or text[:1] in ("-", "+"):
+        interval = types.parse_text(INTERVAL, text, env) if text else value
         shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
         now_us = trusted_now_us(services)
         timestamptz = now_us - UNIX_EPOCH_US
@@ -68,6 +71,27 @@ def as_of_wall_us(
         return _checked_time(shifted + UNIX_EPOCH_US, now_us, node)
     timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
     return _checked_time(timestamptz + UNIX_EPOCH_US, now_us, node)
+
+
+def time_parameter_types(node: ast.Expr, declared: Sequence[SqlType | None]) -> tuple[SqlType, ...]:
+    """Return the parameter types of a statement whose only expression is its time. Undeclared ones are text."""
+    count = max((part.index for part in nodes_in(node) if isinstance(part, ast.Param)), default=0)
+    return (*(type_ or TEXT for type_ in declared), *[TEXT] * (count - len(declared)))
+
+
+def time_parameters(
+    params: Sequence[Datum], param_types: Sequence[SqlType | None], env: types.EvalContext
+) -> list[Datum]:
+    """Return a statement's parameters in the form that the functions of this module take.
+
+    The value of a timestamp is a number too, but does not count from 1970.
+    """
+    values = list(params)
+    for at, (value, type_) in enumerate(zip(params, param_types, strict=False)):
+        if value is not None and type_ is not None and type_.category == "D":
+            is_absolute = type_.oid == TIMESTAMPTZ.oid and abs(value) < _MICROSECONDS_MAX
+            values[at] = value + UNIX_EPOCH_US if is_absolute else types.format_text(type_, value, env)
+    return values
 
 
 async def query_timestamp(

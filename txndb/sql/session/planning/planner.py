@@ -289,7 +289,7 @@ class Planner:
 
     def cache_plan(self, source: Source, executable: Executable) -> None:
         """Put a plan into the cache."""
-        if source.variables is None:
+        if source.variables is None and source.is_cacheable:
             length = len(source.text)
             self._services.plans.put(
                 self._cache_key(source), executable, length if length > PLAN_TEXT_LIGHT else 0

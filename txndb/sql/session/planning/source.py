@@ -73,6 +73,8 @@ class Source(msgspec.Struct, eq=False):
     """For a statement inside a function, the function's variables. The function caches such a plan itself, so the
     node's plan cache is not used.
     """
+    is_cacheable: bool = True
+    """False if the syntax tree was made for one execution, so that the text does not stand for it."""
     sql: str = ""
     """The text before its literals were lifted, if any were."""
     comments: Removals = ()

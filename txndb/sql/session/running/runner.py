@@ -6,6 +6,7 @@
 | a query that neither locks nor may write | a snapshot of its own, which takes no locks |
 | any other | a read-write transaction of its own, which commits before the client gets a row |
 | a query AS OF SYSTEM TIME | a historical snapshot of its own, with the catalog as of that time (rule S2) |
+| an INSERT of such a query's rows | both: see `past_rows` |
 
 The caller chooses only where the rows go (`execution.Destination`).
 """
@@ -17,10 +18,13 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
+from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql.bridge import CannotWaitError, interruptible
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.newer_facts import NewerTableError
@@ -35,6 +39,7 @@ from txndb.sql.session.planning.asof import (
     as_of_timestamp,
     current_timestamp,
     query_timestamp,
+    time_parameters,
 )
 from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
 from txndb.sql.session.planning.source import Source
@@ -42,6 +47,7 @@ from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.running.destinations import ToPortal
 from txndb.sql.session.running.execution import Destination, Execution
+from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
 
@@ -110,9 +116,12 @@ class QueryRunner:
                 or self._planner.cached_plan(source, block)
                 or await self._planner.planned(source, block)
             )
-        except SqlError:
+        except (SqlError, FeatureNotSupportedError) as error:
+            # The planner refuses such an INSERT, so no shortcut ever finds a cached plan for it.
+            if catalog_use.catalog is not None and historical_query(self._planner.node(source)):
+                return await self._insert_from_past(source, params, destination, block, owns_block=owns_block)
             as_of = self._as_of_expression(source)
-            if as_of is None or block.explicit:
+            if as_of is None or block.explicit or not isinstance(error, SqlError):
                 raise
             # The objects that it names may have been dropped since (S2).
             return await self._run_as_of(as_of, source, params, destination, None)
@@ -205,11 +214,15 @@ class QueryRunner:
         services = self._context.services
         env = self._context.env
         if current is None:
-            values = [*params, *(literal.value for literal in source.literals)]
+            values = [
+                *time_parameters(params, source.param_types, env),
+                *(literal.value for literal in source.literals),
+            ]
             read_ts = await query_timestamp(services, env, as_of, values, ())
         else:
             parsed = await interruptible(partial(source.values, current, params, env))
-            read_ts = await query_timestamp(services, env, as_of, parsed, current.plan.relations)
+            values = time_parameters(parsed, current.param_types, env)
+            read_ts = await query_timestamp(services, env, as_of, values, current.plan.relations)
         try:
             block, catalog, executable = await self._plan_at(read_ts, source)
         except SqlError:
@@ -221,6 +234,29 @@ class QueryRunner:
             self._run_in, source, params, destination, owns_block=True, historical=(catalog, executable)
         )
         return await self._transactions.run_once(block, work)
+
+    async def _insert_from_past(
+        self,
+        source: Source,
+        params: Sequence[Datum],
+        destination: Destination[T],
+        block: Block,
+        *,
+        owns_block: bool,
+    ) -> T:
+        """Run an INSERT whose query has the clause AS OF SYSTEM TIME."""
+        source.unfold()
+        if source.literals:
+            source.restore_literals(self._context.services, range(PARAMETERS_MAX))
+        node = self._planner.node(source)
+        if destination.executes:
+            block.write_txn("INSERT")
+        past_rows = PastRows(self._transactions, block, node, source.param_types)
+        async with past_rows.read(params, executes=destination.executes) as query:
+            insert = replace(
+                source, node=replace(node, source=query), is_cacheable=False, client_params=False
+            )
+            return await self._run_in(insert, params, destination, block, owns_block=owns_block)
 
     async def _describe_as_of(self, source: Source, error: SqlError) -> Executable:
         """Plan an AS OF SYSTEM TIME query in the catalog of that time, after planning it in the current catalog failed
@@ -247,6 +283,11 @@ class QueryRunner:
         """
         is_whole_statement = source is prepared.source
         with reading(self._context.services, self._transactions.current) as block:
+            if historical_query(self._planner.node(prepared.source)) or historical_query(
+                self._planner.node(source)
+            ):
+                await self._describe_writing_past(prepared, source, block)
+                return
             try:
                 _, executable = await self._planner.planned(source, block)
             except SqlError as error:
@@ -260,6 +301,13 @@ class QueryRunner:
             prepared.describe(executable.param_types, columns_of(executable) if is_whole_statement else None)
             if is_whole_statement and executable.plan.as_of is None:
                 self._planner.cache_plan(source, executable)  # the plan is the same for the inferred types
+
+    async def _describe_writing_past(self, prepared: PreparedStatement, source: Source, block: Block) -> None:
+        source.unfold()
+        whole = self._planner.node(prepared.source)
+        node = whole if historical_query(whole) else self._planner.node(source)
+        param_types, output = await PastRows(self._transactions, block, node, source.param_types).describe()
+        prepared.describe(param_types, column_infos(output) if node is whole else None)
 
     async def open_portal(self, portal: Portal, block: Block | None, max_rows: int = 0) -> None:
         """Start a portal's statement, so that its rows can be read on demand.
