@@ -352,7 +352,9 @@ def system_tables():
         f"""## {INTERNAL}
 
         These tables describe the cluster, and superusers can read them. Other roles can read their own part of
-        [`contention`](isolation.md#recent-waits-and-aborts), and all of [`buckets`](../guides/scaling.md#routing). See
+        [`contention`](isolation.md#recent-waits-and-aborts) and
+        [`dropped_objects`](statements.md#restore-from-the-history), and all of
+        [`buckets`](../guides/scaling.md#routing). See
         [Inspecting ranges](../guides/placement.md#inspecting-ranges) for examples.""",
         table(("Table", "Columns"), own),
         *parts,

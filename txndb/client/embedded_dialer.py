@@ -53,6 +53,7 @@ DEFERRED_MODULES: Final = (
     "txndb.sql.commands.copy.run",
     "txndb.sql.commands.explain",
     "txndb.sql.commands.inspect",
+    "txndb.sql.commands.restore_history",
     "txndb.sql.commands.schedules",
     "txndb.sql.commands.subscriptions.statements",
     "txndb.sql.workers.backup_job",

@@ -69,6 +69,7 @@ from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.subscriptions.conninfo import Conninfo
 from txndb.sql.subscriptions.status import subscription_tables
 from txndb.sql.system import system_schemas
+from txndb.sql.system.dropped import dropped_objects_table
 from txndb.sql.types.postgres_versions import COMPATIBILITY, POSTGRES_15, POSTGRES_VERSIONS
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn
 from txndb.txn.run import run
@@ -125,7 +126,11 @@ class SqlNode:
         self.services.columnar = self.columnar = ClusterCopies(node, self.services)
         for table in InternalTables(node, placement.store_pool, self.columnar, self.services).tables():
             self.services.virtual.register(table)
-        for table in (*job_tables(node, time.wall_us), *subscription_tables(node, virtual)):
+        for table in (
+            *job_tables(node, time.wall_us),
+            *subscription_tables(node, virtual),
+            dropped_objects_table(node),
+        ):
             self.services.virtual.register(table)
         self.services.virtual.register(BucketLeases(node, placement.store_pool).table())
         self.contention = ClusterContention(node, self.services.statements)

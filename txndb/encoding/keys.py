@@ -69,6 +69,8 @@ META_END: Final = bytes((META[0] + 1,))
 SYSTEM: Final = b"\x08"
 CLUSTER: Final = SYSTEM + b"cluster\0"
 """The prefix of cluster metadata: members, counters and catalog leases."""
+POLICY: Final = CLUSTER + b"policy"
+"""The row with the zones and cluster settings."""
 CATALOG: Final = SYSTEM + b"sql\0"
 """The prefix of the SQL catalog's rows (`txndb.sql.catalog.store`)."""
 CATALOG_VERSION: Final = CATALOG + b"\x01version"

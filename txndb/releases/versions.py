@@ -228,3 +228,5 @@ class Since:
     """A stored `bigint` may have the modifier that says that it was declared as `xid8`."""
     STABLE_OIDS: Final = 19
     """Oids are stored apart from storage ids, and the id counter wraps around (rule D13)."""
+    RESTORED_CONFIGURATION: Final = 19
+    """A cluster's backup has its zones, settings and schedules. A restore job may apply them, or rename a table."""

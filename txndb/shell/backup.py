@@ -73,6 +73,10 @@ def _with(options: list[str]) -> str:
     return f" WITH {', '.join(options)}" if options else ""
 
 
+def _as_of(time: str | None) -> str:
+    return f" AS OF SYSTEM TIME {quote_literal(time)}" if time else ""
+
+
 def _target(databases: tuple[str, ...], tables: tuple[str, ...]) -> str:
     if databases and tables:
         raise click.UsageError("Give --database or --table, not both.")
@@ -140,6 +144,9 @@ def command() -> None:
 @click.option(
     "--incremental", is_flag=True, help="Back up only the changes since the latest backup at LOCATION."
 )
+@click.option(
+    "--at", metavar="TIME", help="Back up the state at this time, which the history must still have."
+)
 @click.option("--no-hold", is_flag=True, help="Do not keep old row versions for a later incremental backup.")
 @click.option(
     "--allow-other-cluster", is_flag=True, help="Allow a LOCATION that holds backups of another cluster."
@@ -152,6 +159,7 @@ def create(
     databases: tuple[str, ...],
     tables: tuple[str, ...],
     incremental: bool,
+    at: str | None,
     no_hold: bool,
     allow_other_cluster: bool,
     detached: bool,
@@ -160,7 +168,7 @@ def create(
     """Back up the cluster while it serves."""
     into = "LATEST IN " * incremental + quote_literal(location)
     options = ["no_hold"] * no_hold + ["allow_other_cluster"] * allow_other_cluster + ["detached"] * detached
-    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}{_with(options + secret)}")
+    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}{_as_of(at)}{_with(options + secret)}")
 
 
 @command.command()
@@ -180,6 +188,14 @@ def create(
     is_flag=True,
     help="Omit foreign keys to tables that are not restored.",
 )
+@click.option(
+    "--cluster-configuration",
+    is_flag=True,
+    help="Also apply the backup's zones, cluster settings and schedules.",
+)
+@click.option(
+    "--skip-unmatched-localities", is_flag=True, help="Omit the zones' constraints that no node matches."
+)
 @_detached
 @_encryption
 def restore(
@@ -190,6 +206,8 @@ def restore(
     at: str | None,
     into: str | None,
     skip: bool,
+    cluster_configuration: bool,
+    skip_unmatched_localities: bool,
     detached: bool,
     secret: list[str],
 ) -> None:
@@ -197,11 +215,12 @@ def restore(
     if into and not (databases or tables):
         raise click.UsageError("--into needs --database or --table.")
     options = ["skip_missing_foreign_keys"] * skip + ["detached"] * detached + secret
+    options += ["cluster_configuration"] * cluster_configuration
+    options += ["skip_unmatched_localities"] * skip_unmatched_localities
     if into:
         options.append(f"{'into_db' if tables else 'new_db_name'} = {quote_literal(into)}")
     sql = f"RESTORE {_target(databases, tables)} FROM {quote_literal(location)}"
-    sql += f" AS OF SYSTEM TIME {quote_literal(at)}" if at else ""
-    _run(url, sql + _with(options))
+    _run(url, sql + _as_of(at) + _with(options))
     if not detached:
         click.echo("restored")
 

@@ -19,10 +19,10 @@ from typing import Any, Final
 from txndb.encoding.keys import prefix_end
 from txndb.errors import TxndbError, ignoring_expected_errors, log_if_internal
 from txndb.sql.bridge import bridged
+from txndb.sql.catalog.store import SCHEDULES
 from txndb.sql.jobs.claims import Claim, ClaimLostError
 from txndb.sql.jobs.records import (
     ACTIVE_JOBS,
-    SCHEDULES,
     JobRecord,
     JobType,
     Status,

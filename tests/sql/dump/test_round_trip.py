@@ -149,3 +149,15 @@ def test_large_objects_round_trip_and_a_template_copy_dumps_alike(postgres_url: 
     model = definitions(template), rows(template)
     run("psql", txndb_url, "-Xc", "DROP DATABASE everything")
     assert (definitions(copy), rows(copy)) == model
+
+
+@pytest.mark.process
+def test_what_is_restored_from_the_history_has_the_same_dump(node_url: str, peer_version: int) -> None:
+    client = Client(peer_version)
+    url = client.restored(node_url, "lost", SCRIPTS[peer_version])
+    expected = client.definitions(url), rows(url)
+    undo = b"""SELECT restore_statement FROM txndb_internal.dropped_objects
+        WHERE coalesce(table_name, 'alarms') = 'alarms' ORDER BY dropped_at DESC LIMIT 1 \\gexec"""
+    for where, mistake in ((url, b"DROP TABLE alarms;"), (node_url, b"DROP DATABASE lost;")):
+        client.run("psql", where, "-Xq", "-vON_ERROR_STOP=1", given=mistake + undo)
+        assert (client.definitions(url), rows(url)) == expected

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from txndb.cluster.follower_reads import FollowerReads
-from txndb.cluster.placement.keeper import must_be_upgraded
+from txndb.cluster.placement.keeper import ROW_KEY, decode_policy, must_be_upgraded
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of
 from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
-from txndb.cluster.policy import ClusterSettings, Policy, TableZone, Zone, meets
+from txndb.cluster.policy import ClusterSettings, LocalityConstraints, Policy, TableZone, Zone, meets
 from txndb.cluster.role import NodeRole
-from txndb.errors import sql_error
+from txndb.errors import best_effort, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.sql.parse.ast.cluster import NodeAction
 from txndb.sql.session.shared.cluster import RangeShape
+from txndb.txn.api import Txn
 
 
 class Control:
@@ -83,16 +84,59 @@ class Control:
     def _localities(self) -> list[tuple[str, ...]]:
         return [view.locality for view in self._placement.store_pool.views().values() if not view.leaving]
 
-    def _check_satisfiable(self, zone: Zone) -> None:
+    def _check_satisfiable(self, zone: Zone, hint: str = "See txndb_internal.nodes, and --locality.") -> None:
         """Reject a constraint that no node matches, so that a typo is not taken for a rule in force."""
         for demands in (*(demands for demands, _ in zone.constraints), *zone.lease_preferences):
-            if not any(meets(locality, demands) for locality in self._localities()):
-                hint = "See txndb_internal.nodes, and --locality."
+            if not self._is_matched(demands):
                 raise sql_error(
                     SqlState.INVALID_PARAMETER_VALUE,
                     f'no node\'s locality matches "{",".join(demands)}"',
                     hint=hint,
                 )
+
+    def _is_matched(self, demands: LocalityConstraints) -> bool:
+        return any(meets(locality, demands) for locality in self._localities())
+
+    def check_localities(self, row: bytes | None, old_ids: Collection[int]) -> None:
+        saved = Policy() if row is None else decode_policy(row)
+        for old_id in (0, *sorted(saved.tables.keys() & old_ids)):
+            hint = "Start such a node, or restore WITH cluster_configuration, skip_unmatched_localities."
+            self._check_satisfiable(saved.zone_of(old_id), hint)
+
+    async def restore_policy(
+        self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
+    ) -> None:
+        saved = Policy() if row is None else decode_policy(row)
+        default = saved.default
+        zones = _moved_zones(saved, ids)
+        if skips_unmatched:
+            default = self._without_unmatched(default)
+            zones = {key: replace(own, zone=self._without_unmatched(own.zone)) for key, own in zones.items()}
+        await self._placement.keeper.change_in(
+            txn,
+            lambda policy: _check_replica_counts(
+                replace(policy, settings=saved.settings, default=default, tables=policy.tables | zones)
+            ),
+        )
+
+    def _without_unmatched(self, zone: Zone) -> Zone:
+        return replace(
+            zone,
+            constraints=tuple(pair for pair in zone.constraints if self._is_matched(pair[0])),
+            lease_preferences=tuple(filter(self._is_matched, zone.lease_preferences)),
+        )
+
+    async def restore_zones(self, txn: Txn, row: bytes | None, ids: Mapping[int, int]) -> None:
+        if row is not None and (zones := _moved_zones(decode_policy(row), ids)):
+            await self._placement.keeper.change_in(
+                txn, lambda policy: _check_replica_counts(replace(policy, tables=policy.tables | zones))
+            )
+
+    async def refresh_policy(self) -> None:
+        with best_effort():  # The replicas of the row spread it anyway.
+            (row,) = await self._node.snapshot().get([ROW_KEY])
+            if row is not None:
+                self._placement.keeper.learn(decode_policy(row))
 
     async def alter_node(self, node: int, action: NodeAction) -> None:
         decommissioner = self._placement.decommissioner
@@ -130,6 +174,10 @@ class Control:
 
     async def newest_follower_ts(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
         return await self._follower_reads.newest(spans)
+
+
+def _moved_zones(saved: Policy, ids: Mapping[int, int]) -> dict[int, TableZone]:
+    return {ids[old_id]: zone for old_id, zone in saved.tables.items() if old_id in ids}
 
 
 def _check_replica_counts(policy: Policy) -> Policy:

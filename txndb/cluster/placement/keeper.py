@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from txndb.cluster.members.membership import change_row
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import CLUSTER, store_key
+from txndb.encoding.keys import POLICY, store_key
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import TIMESTAMP_MAX, NodeId
@@ -25,8 +25,9 @@ from txndb.releases.versions import Since
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.versioned import VersionedEngine
+from txndb.txn.api import Lock, Txn
 
-ROW_KEY: Final = CLUSTER + b"policy"
+ROW_KEY: Final = POLICY
 COPY_KEY: Final = store_key(b"policy")
 
 encode_policy: Final = msgspec.msgpack.Encoder().encode
@@ -101,15 +102,26 @@ class PolicyKeeper:
 
         def next_row(row: bytes | None) -> bytes | None:
             nonlocal changed
-            before = self.policy if row is None else newer_of(decode_policy(row), self.policy)
-            changed = change(before)
-            if changed == before:
-                return None
-            changed = replace(changed, version=before.version + 1)
-            return encode_policy(changed)
+            changed, new_row = self._changed(row, change)
+            return new_row
 
         await change_row(self._node, ROW_KEY, next_row)
         self.learn(changed)
+
+    async def change_in(self, txn: Txn, change: Callable[[Policy], Policy]) -> None:
+        """Like `change`, in the caller's transaction. The replicas of the row spread the policy after the commit."""
+        (row,) = await txn.get([ROW_KEY], Lock.EXCLUSIVE)
+        if (new_row := self._changed(row, change)[1]) is not None:
+            txn.put(ROW_KEY, new_row)
+
+    def _changed(self, row: bytes | None, change: Callable[[Policy], Policy]) -> tuple[Policy, bytes | None]:
+        """Return the changed policy, and the row to store if it differs."""
+        before = self.policy if row is None else newer_of(decode_policy(row), self.policy)
+        changed = change(before)
+        if changed == before:
+            return changed, None
+        changed = replace(changed, version=before.version + 1)
+        return changed, encode_policy(changed)
 
 
 def must_be_upgraded(node: NodeRole) -> None:

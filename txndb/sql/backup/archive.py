@@ -44,7 +44,7 @@ STARTED: Final = "/started"
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 CATALOG_INDEX: Final = IndexLocation(0, 0)
-"""This pseudo-index marks the pages that hold descriptors and counters."""
+"""This pseudo-index marks the pages that hold descriptors, counters and the cluster's configuration."""
 
 decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
 _decode_file: Final = msgspec.msgpack.Decoder(list[tuple[IndexLocation, bytes]]).decode
@@ -141,6 +141,11 @@ class Manifest(msgspec.Struct, kw_only=True):
     def has_large_objects(self) -> bool:
         """Whether the backup includes the hidden index with the large objects of each of its databases."""
         return self.cluster_version >= Since.LARGE_OBJECTS and not self.target.tables
+
+    @property
+    def has_configuration(self) -> bool:
+        """Whether the backup includes the cluster's zones, settings and schedules."""
+        return self.cluster_version >= Since.RESTORED_CONFIGURATION and not self.target.databases
 
     @property
     def file_names(self) -> list[str]:

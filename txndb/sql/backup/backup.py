@@ -30,6 +30,7 @@ from txndb.sql.backup.archive import (
     Manifest,
     decode_page,
 )
+from txndb.sql.backup.configuration import configuration_pages
 from txndb.sql.backup.memory import READ_BYTES, BackupMemory
 from txndb.sql.backup.parts import Backlog, Gap, Position, Ranges, divide
 from txndb.sql.backup.readers import WINDOW_PARTS, Page, Readers
@@ -114,6 +115,8 @@ class BackupCopy:
         last = await self._resume(saved) if saved else BackupCheckpoint([], Position())
         self._memory.count_reads(READ_BYTES)
         indexes = await self._copy_catalog(is_copied_before=bool(saved))
+        if backup.has_configuration and not saved:
+            await self._copy_configuration()
         self._memory.count_reads(-READ_BYTES)
         if not saved:
             await self._checkpoint(last.position, last.gaps)
@@ -181,6 +184,13 @@ class BackupCopy:
         if len(files) >= CHECKPOINT_FILES:
             self._checkpoint_number = self._checkpoint_number + 1
             self._first_file = len(self._backup.files)
+
+    async def _copy_configuration(self) -> None:
+        key = await self._archive.key_for(self._backup.name, self._backup.encryption)
+        async for page in configuration_pages(self._snapshot, self._backup.since, key):
+            self._add(CATALOG_INDEX, page)
+            if self._is_file_full():
+                await self._end_file()
 
     async def _copy_catalog(self, *, is_copied_before: bool) -> list[IndexLocation]:
         """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""

@@ -18,6 +18,8 @@ from txndb.encoding.locations import IndexLocation
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.archive import CATALOG_INDEX, Archive, Manifest, decode_page
+from txndb.sql.backup.configuration import Configuration
+from txndb.sql.backup.outer_keys import validate_outer_keys
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.stored_ids import large_object_roles, renumber_columns, renumber_large_objects
 from txndb.sql.catalog.descriptors import (
@@ -38,8 +40,10 @@ from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.part_oids import assign_part_oids
+from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.executor.sequences.counter import without_source
 from txndb.sql.executor.stored_keys import StoredKeys
+from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.storage.history import Version
 
 PAGES_SENT: Final = 4
@@ -138,6 +142,41 @@ async def assign_ids(
     return ids | {index.oid: ids[index.id] for index in indexes if not index.object_id}
 
 
+async def publish_objects(
+    c: DdlContext,
+    selection: Selection,
+    new_ids: Mapping[int, int],
+    counters: Mapping[int, bytes],
+    min_rowid: int = 0,
+) -> dict[int, int]:
+    """Create the selected objects, whose rows have been copied, and return the cluster's id for each old one.
+
+    `counters` has the states of the sequences, by their old storage ids.
+    """
+    before = c.catalog
+    for database in selection.filled:
+        if not await LargeObjectStore(database).is_empty(c.txn):
+            message = f'database "{database.name}" already exists, and has large objects'
+            raise sql_error(SqlState.DUPLICATE_DATABASE, message)
+    for role_id in await large_object_roles(c.txn, selection, {**new_ids, **selection.standing}):
+        selection.add_role(role_id)
+    ids = await assign_ids(selection, new_ids, c.new_storage_ids) | selection.standing
+    c.apply(selection.changed)
+    for old_id, counter in counters.items():
+        c.txn.put(sequence_key(ids[old_id]), counter)
+    await create_objects(c, selection, ids, min_rowid)
+    for _, restored in c.catalog.changes_since(before):
+        if isinstance(restored, TableDesc):
+            await _check_collated_keys(c, restored)
+    await renumber_columns(c, selection, ids)
+    await renumber_large_objects(c.txn, selection, ids)
+    await validate_outer_keys(c, selection, ids)
+    store_changes(c, before)
+    # Partitions may have been restored without their parents.
+    await follow_parents(c, before, BackupStatement("RESTORE", "", ()), cascade=False)
+    return ids
+
+
 class Restore:
     """A restore of the data as of timestamp `at` from `chain`: a full backup followed by its incremental backups, the
     last of which covers `at`.
@@ -160,28 +199,20 @@ class Restore:
             Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key))),
         )
 
-    async def publish(self, c: DdlContext, selection: Selection, new_ids: Mapping[int, int]) -> None:
-        """Create the selected objects, whose rows have been copied."""
-        before = c.catalog
-        for database in selection.filled:
-            if not await LargeObjectStore(database).is_empty(c.txn):
-                message = f'database "{database.name}" already exists, and has large objects'
-                raise sql_error(SqlState.DUPLICATE_DATABASE, message)
-        for role_id in await large_object_roles(c.txn, selection, {**new_ids, **selection.standing}):
-            selection.add_role(role_id)
-        ids = await assign_ids(selection, new_ids, c.new_storage_ids) | selection.standing
-        c.apply(selection.changed)
-        min_rowid = await self._advance_rowid_counter(c)
-        for one in selection.made.values():
-            if isinstance(one, SequenceDesc) and (counter := self._system.get(sequence_key(one.storage_id))):
-                c.txn.put(sequence_key(ids[one.storage_id]), without_source(counter))
-        await create_objects(c, selection, ids, min_rowid)
-        for _, restored in c.catalog.changes_since(before):
-            if isinstance(restored, TableDesc):
-                await _check_collated_keys(c, restored)
-        await renumber_columns(c, selection, ids)
-        await renumber_large_objects(c.txn, selection, ids)
-        store_changes(c, before)
+    async def publish(
+        self, c: DdlContext, selection: Selection, new_ids: Mapping[int, int]
+    ) -> dict[int, int]:
+        """Run `publish_objects` with the backup's counters."""
+        old_ids = [one.storage_id for one in selection.made.values() if isinstance(one, SequenceDesc)]
+        stored = {old_id: self._system.get(sequence_key(old_id)) for old_id in old_ids}
+        counters = {
+            old_id: without_source(counter) for old_id, counter in stored.items() if counter is not None
+        }
+        return await publish_objects(c, selection, new_ids, counters, await self._advance_rowid_counter(c))
+
+    @property
+    def configuration(self) -> Configuration:
+        return Configuration.of(self._system)
 
     async def _advance_rowid_counter(self, c: DdlContext) -> int:
         """Advance the cluster's row id counter past the backup's row ids, and return the first id beyond them."""

@@ -2,18 +2,20 @@
 
 Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
 sequence that a table needs is created unless one of that name exists. Roles and tablespaces are matched by
-name.
+name. If the source is the cluster's own history, an object that still exists is found by its id, also after a rename.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from functools import partial
+from typing import Any, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.backup.new_names import NewNames
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.dependencies import referenced_ids, with_definitions
@@ -23,6 +25,7 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
+    ForeignKeyDesc,
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
@@ -35,6 +38,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     plain_role,
 )
+from txndb.sql.catalog.past_types import row_shape
 from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.temporary import temporary_schema_of
@@ -42,24 +46,38 @@ from txndb.sql.ddl.objects.database_versions import depends_on_versions
 from txndb.sql.ddl.partitioning.attach import without_parent
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
 
+D = TypeVar("D", bound=Descriptor)
+LEAVE_KEY_OUT: Final = "leave the key out: WITH skip_missing_foreign_keys."
+
 
 class Selection:
     """The objects to restore from the backup's catalog `source` into the cluster's catalog `here`."""
 
-    def __init__(self, source: Catalog, here: Catalog, *, has_large_objects: bool) -> None:
+    def __init__(
+        self, source: Catalog, here: Catalog, *, has_large_objects: bool, is_own_history: bool = False
+    ) -> None:
+        self._is_own_history = is_own_history
         self.source = source
-        self._here = here
+        self.here = here
         self._has_large_objects = has_large_objects
         self.filled: list[DatabaseDesc] = []
         """The existing databases, without any objects in the catalog, into which whole databases are restored."""
         self.made: dict[int, Descriptor] = {}
         """The descriptors to create. They still have their ids from the backup."""
-        self.standing = {role.id: own.id for role in source.roles() if (own := here.role(role.name))}
+        self.standing = {
+            role.id: own.id for role in source.roles() if (own := self.survivor(role) or here.role(role.name))
+        }
         """For each object of the backup that the cluster already has, such as a role of the same name: its id in the
         backup, mapped to its id in the cluster.
         """
         self.changed: list[Descriptor] = []
         """The existing descriptors that the restore changes."""
+        self.outer_keys: list[tuple[int, str]] = []
+        """The foreign keys to existing tables, each as its table's old id and its name. They must be validated."""
+
+    def survivor(self, old: D) -> D | None:
+        """Return the present state of an object from the cluster's own history, if it still exists."""
+        return cast(D | None, self.here.by_id(old.id)) if self._is_own_history else None
 
     @property
     def with_large_objects(self) -> list[DatabaseDesc]:
@@ -72,7 +90,7 @@ class Selection:
         """Add the roles and tablespaces that the cluster lacks, and restore the settings of the other roles."""
         self._add_tablespaces(self.source.tablespaces())
         for role in self.source.roles():
-            if (own := self._here.role(role.name)) is None:
+            if (own := self.here.role(role.name)) is None:
                 self.made[role.id] = role
             else:
                 self.changed.append(replace(own, settings=role.settings))
@@ -98,7 +116,7 @@ class Selection:
             found = self.source.by_id(one.group.id) if isinstance(one, TableDesc) and one.group else one
             if not isinstance(found, TablespaceDesc):
                 continue
-            own = self._here.tablespace(found.name)
+            own = self.survivor(found) or self.here.tablespace(found.name)
             if own is None:
                 self.made[found.id] = found
             elif own.bucket_count == found.bucket_count:
@@ -111,9 +129,9 @@ class Selection:
                 )
 
     def add_database(self, database: DatabaseDesc, name: str) -> None:
-        own = self._here.database(name)
+        own = self.here.database(name)
         if own is not None:
-            contents = self._here.contents(own.id)
+            contents = self.here.contents(own.id)
             if not all(isinstance(one, ExtensionDesc) for one in contents):
                 hint = "Drop it first, or restore one database WITH new_db_name = '…'."
                 raise sql_error(
@@ -170,21 +188,25 @@ class Selection:
 
         That is the relation, type or schema of the same name in the target database. In a template, an id stays.
         """
-        if self.source is self._here or old_id == PUBLIC_SCHEMA_ID:
+        if self.source is self.here or old_id == PUBLIC_SCHEMA_ID:
             return old_id
         old = self.source.descriptors.get(old_id)
         database_id = self.standing.get(getattr(old, "database_id", 0))
         own: Descriptor | None = None
+        if old is not None and database_id in (None, getattr(old, "database_id", 0)) and self.survivor(old):
+            return old_id
         if database_id and isinstance(old, SchemaDesc):
-            own = self._here.schema(old.name, database_id)
+            own = self.here.schema(old.name, database_id)
         elif database_id and isinstance(old, TypeDesc):
-            own = self._here.type(database_id, old.name, self.id_of_unselected(old.schema_id))
+            own = self.here.type(database_id, old.name, self.id_of_unselected(old.schema_id))
         elif database_id and isinstance(old, TableDesc | ViewDesc | SequenceDesc):
-            own = self._here.relation(database_id, old.name, self.id_of_unselected(old.schema_id))
+            own = self.here.relation(database_id, old.name, self.id_of_unselected(old.schema_id))
         return 0 if own is None else own.id
 
-    def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
-        """Add tables, which all belong to one database."""
+    def add_tables(
+        self, tables: list[TableDesc], into: DatabaseDesc, *, new_name: str, skip_foreign_keys: bool
+    ) -> None:
+        """Add tables, which all belong to one database. `new_name` is for the first, from which the others descend."""
         if self.source.default_collation(tables[0].database_id) != into.collation:
             message = (
                 f'database "{into.name}" has a different default collation than the database in the backup'
@@ -205,26 +227,58 @@ class Selection:
         self.standing[tables[0].database_id] = into.id
         self._add_tablespaces(tables)
         chosen = {table.id for table in tables}
+        tables = [self._detached(table, chosen) for table in tables]
+        sequences = [
+            one for one in self.source.sequences(tables[0].database_id) if one.owner_table_id in chosen
+        ]
         for table in tables:
-            for parent_id in sorted({*table.parent_ids} - chosen):
-                table = without_parent(self.source, table, parent_id)
-            for key in table.foreign_keys:
-                if key.table_id not in chosen and not skip_foreign_keys:
-                    raise sql_error(
-                        SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
-                        f'foreign key "{key.name}" of table "{table.name}" refers to a table that is not restored',
-                        hint="Restore both, or leave the key out: WITH skip_missing_foreign_keys.",
-                    )
-            self.made[table.id] = replace(
-                table, foreign_keys=tuple(key for key in table.foreign_keys if key.table_id in chosen)
-            )
-        self.made |= {
-            s.id: s for s in self.source.sequences(tables[0].database_id) if s.owner_table_id in chosen
-        }
+            inner_keys = tuple(key for key in table.foreign_keys if key.table_id in chosen)
+            self.made[table.id] = replace(table, foreign_keys=inner_keys)
+        self.made |= {sequence.id: sequence for sequence in sequences}
         for one in list(self.made.values()):
             self._add_needs(one, into.id)
-        for one in self.made.values():
-            self._must_be_free(one, into.id)
+        for table in () if skip_foreign_keys else tables:
+            keys = (
+                key if key.table_id in chosen else self._outer_key(table, key) for key in table.foreign_keys
+            )
+            self.made[table.id] = replace(table, foreign_keys=tuple(keys))
+        if new_name:
+            names = NewNames(tables[0], new_name, partial(self._is_taken, into.id))
+            for relation_id in (*(table.id for table in tables), *(sequence.id for sequence in sequences)):
+                self.made[relation_id] = names.rename(cast(TableDesc | SequenceDesc, self.made[relation_id]))
+        self._check_names(into.id)
+
+    def _detached(self, table: TableDesc, chosen: set[int]) -> TableDesc:
+        """Return a table without its links to the parents and children that are not restored."""
+        for parent_id in sorted({*table.parent_ids} - chosen):
+            table = without_parent(self.source, table, parent_id)
+        return replace(table, child_ids=tuple(child_id for child_id in table.child_ids if child_id in chosen))
+
+    def _outer_key(self, table: TableDesc, key: ForeignKeyDesc) -> ForeignKeyDesc:
+        """Point a foreign key at the existing table that stands for the one that it referred to."""
+        old = self.source.by_id(key.table_id)
+        parent = self.here.by_id(self.id_of_unselected(key.table_id))
+        subject = f'foreign key "{key.name}" of table "{table.name}"'
+        if not (isinstance(old, TableDesc) and isinstance(parent, TableDesc)):
+            raise sql_error(
+                SqlState.DEPENDENT_OBJECTS_STILL_EXIST,
+                f"{subject} refers to a table that is not restored",
+                hint=f"Restore both, or {LEAVE_KEY_OUT}",
+            )
+        by_position = {column.position: column for column in parent.columns if parent is self.survivor(old)}
+        positions = []
+        for was in map(old.column_at, key.referenced):
+            column = by_position.get(was.position) or parent.column(was.name)
+            if column is None:
+                raise sql_error(
+                    SqlState.UNDEFINED_COLUMN,
+                    f'{subject} refers to column "{was.name}", which table "{parent.name}" does not have',
+                    hint=f"Add the column, or {LEAVE_KEY_OUT}",
+                )
+            positions.append(column.position)
+        self.standing[old.id] = parent.id
+        self.outer_keys.append((table.id, key.name))
+        return replace(key, referenced=tuple(positions))
 
     def _add_needs(self, one: Descriptor, database_id: int) -> None:
         names = [
@@ -235,6 +289,13 @@ class Selection:
             if needed is None:
                 continue
             if needed.id in self.made or needed.id in self.standing or isinstance(needed, RoleDesc):
+                continue
+            if getattr(needed, "database_id", 0) == database_id and _can_stand_for(
+                self.survivor(needed), needed
+            ):
+                self.standing[needed.id] = needed.id
+                if isinstance(needed, TypeDesc):  # The types of its attributes must fit too.
+                    self._add_needs(needed, database_id)
                 continue
             if isinstance(needed, TableDesc | ViewDesc):
                 message = f'"{one.name}" depends on "{needed.name}", which is not restored'
@@ -254,18 +315,18 @@ class Selection:
                 self.made[multirange.id] = multirange
                 self._add_needs(multirange, database_id)
 
-    def _id_here(self, one: int) -> int:
+    def id_here(self, one: int) -> int:
         """Map an id of the backup to the cluster's id, or to 0 if the object is still to be created."""
         return self.standing.get(one, 0 if one in self.made else one)
 
     def _existing_object(self, one: Any, database_id: int) -> Descriptor | None:
         if isinstance(one, SchemaDesc):
-            return self._here.schema(one.name, database_id)
+            return self.here.schema(one.name, database_id)
         if isinstance(one, ExtensionDesc):
-            return self._here.extension(database_id, one.name)
-        one = renumbered(one, self._id_here)
+            return self.here.extension(database_id, one.name)
+        one = renumbered(one, self.id_here)
         if isinstance(one, CollationDesc):
-            found_collation = self._here.collation(database_id, one.name, one.schema_id)
+            found_collation = self.here.collation(database_id, one.name, one.schema_id)
             if found_collation and found_collation.collation.ordering != one.collation.ordering:
                 raise sql_error(
                     SqlState.DUPLICATE_OBJECT, f'collation "{one.name}" already exists with another locale'
@@ -275,12 +336,12 @@ class Selection:
             return self._existing_search_object(one, database_id)
         if isinstance(one, FunctionDesc):
             wanted = [a.type_oid for a in one.inputs]
-            overloads = self._here.overloads(database_id, one.name, one.schema_id)
+            overloads = self.here.overloads(database_id, one.name, one.schema_id)
             return next((f for f in overloads if [a.type_oid for a in f.inputs] == wanted), None)
         if isinstance(one, SequenceDesc):
-            found = self._here.relation(database_id, one.name, one.schema_id)
+            found = self.here.relation(database_id, one.name, one.schema_id)
             return found if isinstance(found, SequenceDesc) else None
-        own = self._here.type(database_id, one.name, one.schema_id)
+        own = self.here.type(database_id, one.name, one.schema_id)
         if own is not None and not _holds_values_of(own, one):
             hint = "Restore into another database: WITH into_db = '…'."
             raise sql_error(
@@ -291,7 +352,7 @@ class Selection:
         return own
 
     def _existing_search_object(self, old: SearchDesc, database_id: int) -> SearchDesc | None:
-        own = self._here.search_object(database_id, type(old), old.name, old.schema_id)
+        own = self.here.search_object(database_id, type(old), old.name, old.schema_id)
         if (
             own is not None
             and replace(own, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl) != old
@@ -303,19 +364,34 @@ class Selection:
             )
         return own
 
-    def _must_be_free(self, one: Descriptor, database_id: int) -> None:
-        if not isinstance(one, TableDesc | SequenceDesc | TypeDesc):
-            return
-        names = [one.name]
-        schema_id = self._id_here(one.schema_id)
-        if isinstance(one, TableDesc):
-            names += [index.name for index in one.indexes] + [one.primary.name] * one.has_primary_key
-        for name in names:
-            if self._here.name_taken(database_id, schema_id, name) or self._here.type(
-                database_id, name, schema_id
-            ):
-                hint = "Drop it first, or restore into another database: WITH into_db = '…'."
-                raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists', hint=hint)
+    def _is_taken(self, database_id: int, old_schema_id: int, name: str) -> bool:
+        schema_id = self.id_here(old_schema_id)
+        return self.here.name_taken(database_id, schema_id, name) or bool(
+            self.here.type(database_id, name, schema_id)
+        )
+
+    def _check_names(self, database_id: int) -> None:
+        """Raise 42P07 unless the names of the new relations and types are free, and differ from each other."""
+        seen = set()
+        for one in self.made.values():
+            if not isinstance(one, TableDesc | SequenceDesc | TypeDesc):
+                continue
+            indexes = one.named_indexes if isinstance(one, TableDesc) else ()
+            for name in (one.name, *(index.name for index in indexes)):
+                if self._is_taken(database_id, one.schema_id, name) or (one.schema_id, name) in seen:
+                    hint = "Drop it first, or restore WITH new_table_name = '…' or into_db = '…'."
+                    raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists', hint=hint)
+            seen.add((one.schema_id, one.name))
+
+
+def _can_stand_for(now: Descriptor | None, was: Descriptor) -> bool:
+    """Whether the definitions and values that used an earlier state of an object can use its present one."""
+    if isinstance(now, TypeDesc) and isinstance(was, TypeDesc):
+        labels = was.labels  # An enum's labels may be renamed, but none is ever removed.
+        return _holds_values_of(replace(now, name=was.name, schema_id=was.schema_id, labels=labels), was)
+    if isinstance(now, TableDesc | ViewDesc) and isinstance(was, TableDesc | ViewDesc):
+        return row_shape(now) == row_shape(was)
+    return isinstance(now, SchemaDesc | FunctionDesc | SequenceDesc | CollationDesc)
 
 
 def _as_restored(descriptor: Descriptor) -> Descriptor:

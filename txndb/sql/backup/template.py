@@ -9,7 +9,7 @@ be in use, and any number of copies can be made at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 import msgspec
@@ -33,7 +33,7 @@ from txndb.sql.ddl.index_data.backfill import IndexWriter
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.statistics.cache import StatisticsCache
 from txndb.sql.statistics.summary import Analyzed, Counted, TableSize
-from txndb.txn.api import ScanOptions
+from txndb.txn.api import KV, ScanOptions, Snapshot
 
 
 async def copy_template(
@@ -48,15 +48,10 @@ async def copy_template(
     selection.add_template(template.database, database)
     _keep_shared_objects(c, template, selection)
     ids = await assign_ids(selection, {}, c.new_storage_ids) | selection.standing
-    own_sequences = [sequence for sequence in selection.made.values() if isinstance(sequence, SequenceDesc)]
-    for sequence, counter in zip(
-        own_sequences, await sequences.read(own_sequences, template.view), strict=True
-    ):
-        c.txn.put(
-            sequence_key(ids[sequence.storage_id]),
-            replace(counter, holders=(), source=0).encode(sequence, c.kv.version_in_use),
-        )
-    await _copy_rows(c, template, moved_indexes(selection, ids))
+    for old_id, counter in (await read_counters(c, selection, sequences, template.view)).items():
+        c.txn.put(sequence_key(ids[old_id]), counter)
+    moved = moved_indexes(selection, ids)
+    await copy_rows(c, SnapshotKeeper(c.kv, template.view, template.database.id, moved), moved)
     await create_objects(c, selection, ids)
     await renumber_columns(c, selection, ids)
     for table in selection.made.values():
@@ -78,24 +73,47 @@ def _keep_shared_objects(c: DdlContext, template: TemplateSnapshot, selection: S
         raise RetryError("the catalog changed while the statement ran").with_cause(RetryCause.SCHEMA_CHANGE)
 
 
-async def _copy_rows(
-    c: DdlContext, template: TemplateSnapshot, moved: Mapping[IndexLocation, IndexLocation]
+async def read_counters(
+    c: DdlContext, selection: Selection, cache: SequenceCache, view: Snapshot
+) -> dict[int, bytes]:
+    """Return the stored counters for the copies of the selected sequences, by their old storage ids."""
+    sequences = [sequence for sequence in selection.made.values() if isinstance(sequence, SequenceDesc)]
+    return {
+        sequence.storage_id: replace(counter, holders=(), source=0).encode(sequence, c.kv.version_in_use)
+        for sequence, counter in zip(sequences, await cache.read(sequences, view), strict=True)
+    }
+
+
+class SnapshotKeeper:
+    """Protects some indexes at a snapshot, because a copy may take longer than old versions are kept."""
+
+    def __init__(self, kv: KV, view: Snapshot, database_id: int, indexes: Iterable[IndexLocation]) -> None:
+        self.view = view
+        self._kv = kv
+        self._tables = {database_id: [index.table_id for index in indexes]}
+        self._retention = make_timestamp(kv.limits.versions_us)
+        self._readable_until = view.fix() + self._retention
+
+    async def keep_readable(self) -> None:
+        """Extend the protection if it is due, and give other tasks a turn."""
+        now = make_timestamp(self._kv.clock.time.now_us())
+        if now > self._readable_until - self._retention // 2:
+            self._readable_until = now + self._retention
+            await protect_until(self._kv, self._tables, self.view.fix(), Timestamp(self._readable_until))
+        await asyncio.sleep(0)
+
+
+async def copy_rows(
+    c: DdlContext, keeper: SnapshotKeeper, moved: Mapping[IndexLocation, IndexLocation]
 ) -> None:
+    """Copy the entries of some indexes from a snapshot to their new places."""
     sources = sorted((span, old) for old in moved for span in old.spans)
     moves = [partial(moved_key, old, moved[old]) for _, old in sources]
-    snapshot_ts = template.view.fix()
-    retention = make_timestamp(c.kv.limits.versions_us)
-    readable_until = snapshot_ts + retention
     async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
-        async for numbers, pairs in template.view.scan_spans([span for span, _ in sources], ScanOptions()):
+        async for numbers, pairs in keeper.view.scan_spans([span for span, _ in sources], ScanOptions()):
             rows = zip(numbers, pairs, strict=True)
             await writer.write([(new_key, value) for at, (key, value) in rows if (new_key := moves[at](key))])
-            now = make_timestamp(c.kv.clock.time.now_us())
-            if now > readable_until - retention // 2:  # The copy may take longer than old versions are kept.
-                readable_until = now + retention
-                tables = {template.database.id: [old.table_id for old in moved]}
-                await protect_until(c.kv, tables, snapshot_ts, Timestamp(readable_until))
-            await asyncio.sleep(0)
+            await keeper.keep_readable()
 
 
 def _copy_statistics(c: DdlContext, cache: StatisticsCache, table: TableDesc, ids: Mapping[int, int]) -> None:

@@ -50,6 +50,7 @@ _SEQUENCE: Final = SEQUENCES
 _GARBAGE: Final = SYSTEM + b"\x06"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 JOBS: Final = SYSTEM + b"\x10jobs"
+SCHEDULES: Final = JOBS + b"\x02"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The key span of the row id counter, the descriptors and the sequences."""
 

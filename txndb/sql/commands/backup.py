@@ -13,17 +13,18 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.primitives.ids import make_timestamp
+from txndb.primitives.ids import make_timestamp, physical_us
 from txndb.releases.versions import Since
 from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, name_prefix
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
+from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.targets import TargetName, TargetNames
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.commands.jobs import require_jobs, require_writable
-from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block
-from txndb.sql.session.planning.asof import as_of_wall_us
+from txndb.sql.session.planning.asof import as_of_timestamp, as_of_wall_us, time_parameters
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
@@ -46,6 +47,9 @@ _OPTIONS: Final[dict[str, tuple[tuple[str, ...], bool]]] = {
     "details": (("SHOW",), False),
     "check_files": (("SHOW",), False),
     "new_db_name": (("RESTORE DATABASE",), True),
+    "new_table_name": (("RESTORE TABLE",), True),
+    "cluster_configuration": (("RESTORE CLUSTER",), False),
+    "skip_unmatched_localities": (("RESTORE CLUSTER",), False),
     "into_db": (("RESTORE TABLE",), True),
     "skip_missing_foreign_keys": (("RESTORE TABLE",), False),
     PASSPHRASE_OPTION: (_ALL_STATEMENTS, True),
@@ -60,17 +64,16 @@ _REPLACE: Final = "Put the file back from a copy, or take a full backup and then
 
 
 async def run(
-    session: Session, node: BackupStatement, _s: Source, params: Sequence[Datum], _b: Block | None
+    session: Session, node: BackupStatement, source: Source, params: Sequence[Datum], _b: Block | None
 ) -> Result:
     """Run BACKUP, RESTORE or SHOW BACKUPS."""
     archive = await open_archive(session, node)
+    params = time_parameters(params, source.param_types, session.env)
     found: list[Manifest] | int
     session.context.info.copying = archive.progress
     try:
         if node.verb == "BACKUP":
-            details = await backup_details(session, node, archive)
-            detached = "detached" in dict(node.options)
-            found = await start_backup(session, archive, details, describe(node, archive), detached=detached)
+            found = await _backup(session, node, archive, params)
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
@@ -116,11 +119,11 @@ def _row(backup: Manifest) -> tuple[Datum, ...]:
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 
 
-async def open_archive(session: Session, node: BackupStatement) -> Archive:
-    """Check a statement's options, and open its location."""
+def check_options(session: Session, node: BackupStatement) -> None:
     for name, value in node.options:
         statements, valued = _OPTIONS.get(name, ((), False))
-        if not f"{node.verb} {node.kind}".startswith(statements):
+        lacks_backup = isinstance(node, RestoreFromHistory) and name not in RestoreRequest._fields
+        if lacks_backup or not f"{node.verb} {node.kind}".startswith(statements):
             raise sql_error(SqlState.SYNTAX_ERROR, f'this statement has no option "{name}"')
         if valued != bool(value):
             raise sql_error(
@@ -130,6 +133,17 @@ async def open_archive(session: Session, node: BackupStatement) -> Archive:
             require_jobs(session, f'option "{name}"')
     if sum(name in (PASSPHRASE_OPTION, KEY_OPTION) for name, _ in node.options) > 1:
         raise sql_error(SqlState.SYNTAX_ERROR, f"give only one {PASSPHRASE_OPTION} or {KEY_OPTION}")
+    if "skip_unmatched_localities" in dict(node.options) and "cluster_configuration" not in dict(
+        node.options
+    ):
+        raise sql_error(
+            SqlState.SYNTAX_ERROR, 'option "skip_unmatched_localities" needs cluster_configuration'
+        )
+
+
+async def open_archive(session: Session, node: BackupStatement) -> Archive:
+    """Check a statement's options, and open its location."""
+    check_options(session, node)
     if node.verb != "SHOW" and session.services.kv.version_in_use < Since.BACKUPS:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED,
@@ -176,6 +190,33 @@ async def backup_details(session: Session, node: BackupStatement, archive: Archi
     )
 
 
+async def _backup(
+    session: Session, node: BackupStatement, archive: Archive, params: Sequence[Datum]
+) -> list[Manifest] | int:
+    services = session.services
+    details = await backup_details(session, node, archive)
+    read_ts = None
+    time_text = ""
+    if node.as_of is not None:
+        read_ts = make_timestamp(physical_us(as_of_timestamp(services, session.env, node.as_of, params)))
+        time_text = name_prefix(make_timestamp(physical_us(read_ts) - services.kv.clock.time.offset_us))
+    description = describe(node, archive, time_text)
+    return await start_backup(
+        session, archive, details, description, read_ts, detached="detached" in dict(node.options)
+    )
+
+
+def restore_request(session: Session, node: BackupStatement) -> RestoreRequest:
+    options = dict(node.options)
+    return RestoreRequest(
+        target=_target_names(session, node),
+        new_db_name=options.get("new_db_name") or "",
+        new_table_name=options.get("new_table_name") or "",
+        into_db=options.get("into_db") or "",
+        skip_missing_foreign_keys="skip_missing_foreign_keys" in options,
+    )
+
+
 async def _restore(
     session: Session, node: BackupStatement, archive: Archive, params: Sequence[Datum]
 ) -> list[Manifest] | int:
@@ -187,16 +228,24 @@ async def _restore(
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f"the backup needs cluster version {last.cluster_version}"
         )
+    if "new_table_name" in options and session.services.kv.version_in_use < Since.RESTORED_CONFIGURATION:
+        message = 'option "new_table_name" needs all members of the cluster to run this release'
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
+    if "cluster_configuration" in options and not last.has_configuration:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'backup "{last.name}" has no zones, cluster settings or schedules',
+            detail=f"Only backups of a whole cluster have them, since cluster version {Since.RESTORED_CONFIGURATION}.",
+        )
     details = RestoreDetails(
         location=archive.location.address,
         marker=last.name + MANIFEST,
         key=await archive.key_for(last.name, last.encryption),
         backup=last.name,
         at=at,
-        target=_target_names(session, node),
-        new_db_name=options.get("new_db_name") or "",
-        into_db=options.get("into_db") or "",
-        skip_missing_foreign_keys="skip_missing_foreign_keys" in options,
+        applies_configuration="cluster_configuration" in options,
+        skips_unmatched_localities="skip_unmatched_localities" in options,
+        **restore_request(session, node)._asdict(),
     )
     description = describe(node, archive, name_prefix(make_timestamp(wall_us)) if wall_us else "")
     return await start_restore(session, archive, last, details, description, detached="detached" in options)

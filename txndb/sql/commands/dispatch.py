@@ -10,7 +10,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.commands import backup, cluster, explain, inspect, jobs, schedules
+from txndb.sql.commands import backup, cluster, explain, inspect, jobs, restore_history, schedules
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy import run as copy
@@ -43,7 +43,7 @@ from txndb.sql.commands.transactions import (
 from txndb.sql.commands.vacuum import vacuum
 from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
-from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
 from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
@@ -125,7 +125,7 @@ class UtilityStatements:
                 return text_columns(display_name(node.name))
             case ast.Explain():
                 return explain.explain_columns(node)
-            case BackupStatement():
+            case BackupStatement() if not isinstance(node, RestoreFromHistory):
                 return backup.columns(node)
             case ast.Inspect():
                 return inspect.INSPECT_COLUMNS
@@ -172,6 +172,7 @@ _DEFERRED_FOR_ALL_ROLES: dict[type, Handler] = {
     ast.Inspect: lambda *call: inspect.inspect(*call),
     ast.Explain: lambda *call: explain.explain_statement(*call),
     ast.Copy: lambda *call: copy.start_copy(*call),
+    RestoreFromHistory: lambda *call: restore_history.run(*call),
 }
 _DEFERRED_FOR_SUPERUSERS: dict[type, Handler] = {
     BackupStatement: lambda *call: backup.run(*call),

@@ -16,8 +16,8 @@ from txndb.sql.commands.jobs import require_jobs, require_writable, result_colum
 from txndb.sql.jobs.records import allocate_id
 from txndb.sql.jobs.schedules import (
     ALWAYS,
-    SCHEDULES_MAX,
     Schedule,
+    check_room_for,
     default_full_backup,
     delete_schedule,
     put_schedule,
@@ -31,7 +31,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.datetime.interval import parse_interval
 from txndb.sql.types.representations import NAME_BYTES_MAX
-from txndb.sql.workers.backup_job import check_same_target, latest_backup
+from txndb.sql.workers.backup_job import check_same_target, latest_backup, schedule_marker
 from txndb.sql.workers.job_runner import owner_of
 from txndb.txn.api import Txn
 from txndb.txn.run import run
@@ -119,7 +119,7 @@ async def create_schedule(
         details.target.resolve(await block.catalog_use.tracking_catalog(), None)
     check_same_target(archive, await latest_backup(services, archive, details), details.target)
     schedule.id = await allocate_id(services.kv)
-    details.marker = f"schedule-{services.admin.cluster_name}-{schedule.id}"
+    details.marker = schedule_marker(services, schedule.id)
     details.no_hold = schedule.full_backup == ALWAYS
     schedule.details = msgspec.msgpack.encode(details)
     await archive.location.write(details.marker, b"")
@@ -137,25 +137,12 @@ async def create_schedule(
 
 
 def _may_create(session: Session, node: CreateSchedule, new: Schedule, others: list[Schedule]) -> bool:
-    if any(other.label == new.label for other in others):
-        if not node.if_not_exists:
-            raise sql_error(SqlState.DUPLICATE_OBJECT, f'schedule "{new.label}" already exists')
+    if node.if_not_exists and any(other.label == new.label for other in others):
         session.notice(
             "NOTICE", SqlState.DUPLICATE_OBJECT, f'schedule "{new.label}" already exists, skipping'
         )
         return False
-    if len(others) >= SCHEDULES_MAX:
-        raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a cluster may have at most {SCHEDULES_MAX} schedules"
-        )
-    for other in others:
-        if other.location == new.location:
-            message = f'schedule "{other.label}" already writes to {new.location}'
-            raise sql_error(
-                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                message,
-                hint="Give each schedule a location of its own.",
-            )
+    check_room_for(new, others)
     return True
 
 

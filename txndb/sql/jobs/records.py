@@ -34,8 +34,7 @@ from txndb.txn.run import run
 T = TypeVar("T")
 
 ACTIVE_JOBS: Final = JOBS + b"\x01"
-SCHEDULES: Final = JOBS + b"\x02"
-FINISHED_JOBS: Final = JOBS + b"\x03"
+FINISHED_JOBS: Final = JOBS + b"\x03"  # 02 is `store.SCHEDULES`, which backups read too.
 _JOB_STATE: Final = JOBS + b"\x04"
 _NEXT_ID: Final = JOBS + b"\x05"
 

@@ -12,7 +12,8 @@ from cronsim import CronSim, CronSimError
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.jobs.records import CLOCKS_APART_US, SCHEDULES, JobOwner, id_key, read_jobs
+from txndb.sql.catalog.store import SCHEDULES
+from txndb.sql.jobs.records import CLOCKS_APART_US, JobOwner, id_key, read_jobs
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
@@ -97,6 +98,24 @@ def default_full_backup(recurrence: str, now_us: int) -> str:
         at = next_time(recurrence, at)
         longest_us = max(longest_us, at - before)
     return "@daily" if longest_us <= _HOUR_US else "@weekly" if longest_us <= 24 * _HOUR_US else ALWAYS
+
+
+def check_room_for(new: Schedule, others: list[Schedule]) -> None:
+    """Raise an error if a new schedule's label or location is taken, or if there are too many."""
+    if any(other.label == new.label for other in others):
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'schedule "{new.label}" already exists')
+    if len(others) >= SCHEDULES_MAX:
+        raise sql_error(
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a cluster may have at most {SCHEDULES_MAX} schedules"
+        )
+    for other in others:
+        if other.location == new.location:
+            message = f'schedule "{other.label}" already writes to {new.location}'
+            raise sql_error(
+                SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+                message,
+                hint="Give each schedule a location of its own.",
+            )
 
 
 def put_schedule(txn: Txn, schedule: Schedule) -> None:

@@ -34,6 +34,7 @@ from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.replication.slots import drop_temporary_slots
 from txndb.sql.session.api import ColumnInfo, Notice, Result
@@ -45,6 +46,7 @@ from txndb.sql.session.ending import end_statement
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.monitoring.backend_status import BackendStatus
 from txndb.sql.session.parameters import FunctionParameters
+from txndb.sql.session.planning.asof import time_parameter_types
 from txndb.sql.session.planning.planner import Planner, check_same_columns, columns_of, single_statement
 from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source, prepared_source
 from txndb.sql.session.queries.cursors import Cursor, run_execute
@@ -615,6 +617,10 @@ class Session:
         elif isinstance(node, ast.Explain) and not isinstance(inner_statement(node), ast.Execute):
             await self.runner.describe(prepared, inner_source(node, source))
             prepared.set_described(self.utilities.columns(self, node))
+        elif isinstance(node, BackupStatement) and node.as_of is not None:
+            prepared.describe(
+                time_parameter_types(node.as_of, source.param_types), self.utilities.columns(self, node)
+            )
         else:
             prepared.set_described(self.utilities.columns(self, node))
             prepared.param_types = tuple(type_ for type_ in source.param_types if type_ is not None)

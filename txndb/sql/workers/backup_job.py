@@ -29,7 +29,8 @@ from txndb.sql.backup.protected_timestamps import (
 from txndb.sql.backup.retention import delete_expired
 from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
-from txndb.sql.catalog.store import load_catalog
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import DETAILS_SLOT, JobRecord, JobType, read_active_details, state_key
 from txndb.sql.jobs.schedules import read_schedule
@@ -102,19 +103,46 @@ def check_same_target(archive: Archive, last: Manifest | None, target: TargetNam
         )
 
 
-async def _make_plan(
-    services: SqlServices, archive: Archive, details: BackupDetails, last: Manifest | None
-) -> BackupPlan:
-    kv = services.kv
-    base = last if details.is_incremental else None
+def schedule_marker(services: SqlServices, schedule_id: int) -> str:
+    """Return the name of the file by which nodes recognize a schedule's location (rule J7)."""
+    return f"schedule-{services.admin.cluster_name}-{schedule_id}"
+
+
+async def _present(services: SqlServices, base: Manifest | None) -> tuple[Timestamp, Catalog]:
+    """Choose the timestamp of a backup of the present, and return it with the catalog."""
     with reading(services, None) as block:
         known = (await block.catalog_use.current_catalog()).descriptors.values()
     with suppress(DiskFullError):  # the restored sequences then have a gap
         await services.sequences.return_blocks([one for one in known if isinstance(one, SequenceDesc)])
-    now = kv.snapshot()
+    now = services.kv.snapshot()
     catalog = await load_catalog(now, 0)
     # A whole microsecond, so that the time which is shown names exactly this state.
     at = make_timestamp(physical_us(Timestamp(max(now.timestamp or 0, base.at if base else 0))) + 1)
+    return at, catalog
+
+
+async def _past(services: SqlServices, at: Timestamp, last: Manifest | None) -> tuple[Timestamp, Catalog]:
+    """Like `_present`, for a given timestamp. A location's backups must be taken in the order of their times."""
+    if last is not None and at <= last.at:
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f'AS OF SYSTEM TIME must be later than the latest backup, "{last.name}"',
+            hint="Take a full backup into another location.",
+        )
+    view = services.kv.snapshot(at)
+    return at, await load_catalog(view, await read_version(view))
+
+
+async def _make_plan(
+    services: SqlServices,
+    archive: Archive,
+    details: BackupDetails,
+    last: Manifest | None,
+    read_ts: Timestamp | None = None,
+) -> BackupPlan:
+    kv = services.kv
+    base = last if details.is_incremental else None
+    at, catalog = await (_present(services, base) if read_ts is None else _past(services, read_ts, last))
     earlier_target = base.target if base else None
     if base is not None:
         with suppress(SnapshotTooOldError):  # copying the catalog fails too, and explains why
@@ -148,12 +176,18 @@ async def _make_plan(
 
 
 async def start_backup(
-    session: Session, archive: Archive, details: BackupDetails, description: str, *, detached: bool
+    session: Session,
+    archive: Archive,
+    details: BackupDetails,
+    description: str,
+    read_ts: Timestamp | None,
+    *,
+    detached: bool,
 ) -> list[Manifest] | int:
-    """Take a backup and return its manifest. If it is detached, return its job's id at once."""
+    """Take a backup, as of `read_ts` or else now, and return its manifest. If it is detached, return its job's id."""
     services = session.services
     plan = details.plan = await _make_plan(
-        services, archive, details, await latest_backup(services, archive, details)
+        services, archive, details, await latest_backup(services, archive, details), read_ts
     )
     backup = plan.manifest
     is_stored = False

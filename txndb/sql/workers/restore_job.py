@@ -18,22 +18,20 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import make_timestamp
 from txndb.releases.versions import Since
 from txndb.sql.backup.archive import Archive, BackupTarget, Manifest, name_prefix
-from txndb.sql.backup.backup import copied_tables
+from txndb.sql.backup.request import RestoreRequest
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.targets import TargetNames
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TablespaceDesc
-from txndb.sql.catalog.inheritance import hierarchy_of
+from txndb.sql.bridge import bridged
+from txndb.sql.catalog.descriptors import TablespaceDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
-from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.jobs.schedules import Schedule
 from txndb.sql.session.blocks.block import Block, reading
 from txndb.sql.session.ddl_context import ddl_context
 from txndb.sql.session.session import Session
-from txndb.sql.types.representations import NAME_BYTES_MAX
 from txndb.sql.workers import compat
 from txndb.sql.workers.job_runner import (
     LocationDetails,
@@ -44,6 +42,7 @@ from txndb.sql.workers.job_runner import (
     store_job,
     submit,
 )
+from txndb.sql.workers.restored_schedules import prepare_schedules, store_schedules
 from txndb.txn.api import Txn
 from txndb.txn.gather import gather
 from txndb.txn.run import run
@@ -63,6 +62,18 @@ class RestoreDetails(LocationDetails, kw_only=True):
     """The new id of each object in the backup that is to be created."""
     indexes: list[tuple[IndexLocation, IndexLocation]] = []
     """The old and new ids of the indexes to copy."""
+    new_table_name: str = ""
+    """This and the following fields are set only since cluster version 19."""
+    applies_configuration: bool = False
+    skips_unmatched_localities: bool = False
+    schedules: list[Schedule] = []
+    """The schedules to create. Their owners still have the ids of the backup."""
+
+    @property
+    def request(self) -> RestoreRequest:
+        return RestoreRequest(
+            self.target, self.new_db_name, self.new_table_name, self.into_db, self.skip_missing_foreign_keys
+        )
 
 
 async def find_covering_backup(archive: Archive, wall_us: int | None) -> tuple[Manifest, int]:
@@ -121,6 +132,11 @@ async def start_restore(
     selection = restoring.select(catalog)
     details.ids = await assign_ids(selection, {}, partial(services.ids.allocate, catalog))
     details.indexes = list(moved_indexes(selection, details.ids).items())
+    if details.applies_configuration:
+        policy, schedules = restoring.restore.configuration
+        if not details.skips_unmatched_localities:
+            services.admin.control.check_localities(policy, {*selection.made, *selection.standing})
+        details.schedules = await prepare_schedules(session, archive, schedules)
     record = await new_record(services, JobType.RESTORE, description, owner_of(session))
 
     async def create(txn: Txn) -> None:
@@ -167,14 +183,8 @@ class _RestoreRun:
         self._target = target
 
     def select(self, here: Catalog) -> Selection:
-        details = self._details
-        source = self._source
         selection = Selection(self._source, here, has_large_objects=self.restore.has_large_objects)
-        if details.target.kind == "TABLE" or (details.target.kind == "CLUSTER" and self._target.tables):
-            _select_tables(selection, details, _tables(details, source, self._target), source, here)
-        else:
-            _select_databases(selection, details, source, self._target)
-        selection.add_named_roles()
+        self._details.request.select(selection, self._target)
         has_groups = any(isinstance(one, TablespaceDesc) for one in selection.made.values())
         if has_groups and self._kv.version_in_use < Since.GROUPS:
             raise FeatureNotSupportedError(f"a backup with tablespaces needs cluster version {Since.GROUPS}")
@@ -206,6 +216,9 @@ class _RestoreRun:
                 )
                 raise
             await self._session.transactions.autocommit(finish)
+        if self._details.applies_configuration:
+            self._session.services.jobs.poll_soon()
+            await self._session.services.admin.control.refresh_policy()
 
     async def _ingest(self, claim: Claim, pages: list[Writes]) -> None:
         at = await claim.fenced_timestamp()
@@ -229,69 +242,14 @@ class _RestoreRun:
             await run(self._kv, mark)
 
     async def publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
-        before = c.catalog
-        await self.restore.publish(c, selection, ids)
-        # Partitions may have been restored without their parents.
-        await follow_parents(c, before, BackupStatement("RESTORE", self._details.location, ()), cascade=False)
+        details = self._details
+        ids = await bridged(self.restore.publish(c, selection, ids))
+        if details.applies_configuration:
+            await self._session.services.admin.control.restore_policy(
+                c.txn,
+                self.restore.configuration.policy,
+                ids,
+                skips_unmatched=details.skips_unmatched_localities,
+            )
+            await store_schedules(self._session, c.txn, details.schedules, ids)
         block.catalog_use.set_catalog(c.catalog)
-
-
-def _select_databases(
-    selection: Selection, details: RestoreDetails, source: Catalog, target: BackupTarget
-) -> None:
-    new_name = details.new_db_name
-    if new_name and (len(details.target.names) > 1 or len(new_name.encode()) > NAME_BYTES_MAX):
-        raise sql_error(
-            SqlState.SYNTAX_ERROR,
-            f"new_db_name must name a single database, in at most {NAME_BYTES_MAX} bytes",
-        )
-    if not details.target.names and not target.databases:
-        selection.add_shared_objects()
-    for name in list(map(str, details.target.names)) or [one.name for one in source.databases()]:
-        database = source.database(name)
-        if database is None or target.tables:
-            raise sql_error(
-                SqlState.INVALID_CATALOG_NAME,
-                f'database "{name}" is not in the backup of {target.text}',
-            )
-        selection.add_database(database, new_name or name)
-
-
-def _tables(details: RestoreDetails, source: Catalog, target: BackupTarget) -> list[TableDesc]:
-    if not details.target.names:
-        return _with_children(
-            source, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
-        )
-    databases = source.databases()
-    found = []
-    copied = copied_tables(target, source.descriptors.values())
-    for name in details.target.names:
-        table = details.target.find_table(source, name, databases[0].name if len(databases) == 1 else "")
-        if table is None or table.id not in copied:
-            raise sql_error(
-                SqlState.UNDEFINED_TABLE, f'table "{name}" is not in the backup', position=name.position
-            )
-        found.append(table)
-    return _with_children(source, found)
-
-
-def _with_children(source: Catalog, tables: list[TableDesc]) -> list[TableDesc]:
-    return list({member.id: member for table in tables for member in hierarchy_of(source, table)}.values())
-
-
-def _select_tables(
-    selection: Selection, details: RestoreDetails, tables: list[TableDesc], source: Catalog, here: Catalog
-) -> None:
-    if len({table.database_id for table in tables}) != 1:
-        raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE,
-            "RESTORE needs tables that are in the backup, all of one database",
-        )
-    database = source.by_id(tables[0].database_id)
-    assert isinstance(database, DatabaseDesc)
-    name = details.into_db or database.name
-    into = here.database(name)
-    if into is None:
-        hint = "Create it, or name another: WITH into_db = '…'."
-        raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{name}" does not exist', hint=hint)
-    selection.add_tables(tables, into, skip_foreign_keys=details.skip_missing_foreign_keys)

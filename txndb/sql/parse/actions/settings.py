@@ -11,7 +11,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
-from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement, RestoreFromHistory
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
@@ -78,10 +78,11 @@ def backup(
     target: dict[str, Any] | None,
     latest: bool | None,
     location: str,
+    as_of: ast.Expr | None,
     options: list[tuple[str, str | None]] | None,
 ) -> BackupStatement:
     return BackupStatement(
-        "BACKUP", location, tuple(options or ()), latest=bool(latest), pos=pos, **target or {}
+        "BACKUP", location, tuple(options or ()), latest=bool(latest), as_of=as_of, pos=pos, **target or {}
     )
 
 
@@ -95,6 +96,16 @@ def restore(
     options: list[tuple[str, str | None]] | None,
 ) -> BackupStatement:
     return BackupStatement("RESTORE", location, tuple(options or ()), as_of=as_of, pos=pos, **target or {})
+
+
+def restore_from_history(
+    ctx: ParseContext,
+    pos: int,
+    target: dict[str, Any],
+    as_of: ast.Expr,
+    options: list[tuple[str, str | None]] | None,
+) -> RestoreFromHistory:
+    return RestoreFromHistory("RESTORE", "", tuple(options or ()), as_of=as_of, pos=pos, **target)
 
 
 def backup_target(ctx: ParseContext, pos: int, kind: Token, names: list[ast.Name]) -> dict[str, Any]:

@@ -20,3 +20,7 @@ class BackupStatement(Statement, frozen=True, eq=False):
     names: tuple[Name, ...] = ()
     latest: bool = False
     as_of: Expr | None = None
+
+
+class RestoreFromHistory(BackupStatement, frozen=True, eq=False):
+    """A RESTORE that has a time, but no location."""

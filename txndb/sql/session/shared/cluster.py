@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from txndb.primitives.ids import Timestamp
 from txndb.sql.parse.ast.cluster import NodeAction
+from txndb.txn.api import Txn
 
 
 class RangeShape(NamedTuple):
@@ -55,6 +56,20 @@ class ClusterControl(Protocol):
 
         Empty `options` reset the zone. Return a warning for the client, if there is one.
         """
+
+    def check_localities(self, row: bytes | None, old_ids: Collection[int]) -> None:
+        """Raise 22023 if no node matches a zone in a saved policy row: the default, or that of one of these objects."""
+
+    async def restore_policy(
+        self, txn: Txn, row: bytes | None, ids: Mapping[int, int], *, skips_unmatched: bool
+    ) -> None:
+        """Apply the settings and zones of a saved policy row, in `txn`. `ids` maps its objects to this cluster's."""
+
+    async def restore_zones(self, txn: Txn, row: bytes | None, ids: Mapping[int, int]) -> None:
+        """Like `restore_policy`, but only for the zones of the objects in `ids`."""
+
+    async def refresh_policy(self) -> None:
+        """Try to learn of a restored policy at once, so that the session's next statement sees it."""
 
     async def alter_node(self, node: int, action: NodeAction) -> None:
         """Start to drain, decommission or recommission a node."""

@@ -1,0 +1,178 @@
+"""RESTORE without a backup: it brings back tables or databases from the old versions that the cluster still keeps.
+
+The objects are selected and created as for a backup, and their rows are copied from a snapshot as for a template. All
+of it is one transaction. A table that still exists, but is empty, is refilled instead (`refill`).
+
+Unlike a backup, the history is open to roles other than superusers. They may bring back only what they owned both at
+the chosen time and last, and only where they may create it (rule S5).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.backup import refill
+from txndb.sql.backup.request import RestoreRequest
+from txndb.sql.backup.restore import assign_ids, moved_indexes, publish_objects
+from txndb.sql.backup.selection import Selection
+from txndb.sql.backup.template import SnapshotKeeper, copy_rows, read_counters
+from txndb.sql.catalog.acl.checker import AclChecker
+from txndb.sql.catalog.acl.lists import CONNECT, CREATE, EXECUTE
+from txndb.sql.catalog.dependencies import referenced_ids
+from txndb.sql.catalog.descriptors import (
+    DatabaseDesc,
+    Descriptor,
+    ExtensionDesc,
+    FunctionDesc,
+    RoleDesc,
+    SchemaDesc,
+    SequenceDesc,
+    SubscriptionDesc,
+    TableDesc,
+    TablespaceDesc,
+)
+from txndb.sql.catalog.history import descriptor_versions
+from txndb.sql.catalog.large_objects import LargeObjectStore
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import read_version
+from txndb.sql.catalog.temporary import temporary_schema_of
+from txndb.sql.ddl.compat import load_resolved
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.privileges import must_allow_results
+from txndb.sql.ddl.relations.sequences import sequence_state
+from txndb.txn.api import Snapshot
+
+
+async def restore_from_history(c: DdlContext, request: RestoreRequest, view: Snapshot) -> dict[int, int]:
+    """Restore objects as they are in `view`. Return the new id of each that was created, by its old id."""
+    before = c.catalog
+    whole = (
+        await load_resolved(c.virtual, view, await read_version(view), c.concurrency.committed)
+    ).tracking(None)
+    temporary = {one.id for one in whole.descriptors.values() if temporary_schema_of(whole, one)}
+    past = whole.with_changes((), temporary)
+    emptied = _surviving_tables(c, request, past)
+    selection = Selection(past, c.catalog, has_large_objects=True, is_own_history=True)
+    request.select(selection, None, {table.id for table in emptied})
+    await _check_sources(c, view, [*selection.made.values(), *emptied], temporary)
+    await _check_large_objects(c, view, selection)
+    _check_destinations(c, selection)
+
+    ids = await assign_ids(selection, {}, c.new_storage_ids)
+    moved = moved_indexes(selection, ids)
+    keeper = SnapshotKeeper(
+        c.kv, view, c.info.database_id, [*moved, *(table.row_location for table in emptied)]
+    )
+    await keeper.keep_readable()
+    counters = await read_counters(c, selection, sequence_state(c).cache, view)
+    await copy_rows(c, keeper, moved)
+    for table in emptied:
+        await refill.lock_empty(c, c.current(table))
+    for table in emptied:
+        await refill.insert_old_rows(c, keeper, past, table)
+    ids = await publish_objects(c, selection, ids, counters)
+    for table in emptied:
+        await refill.validate_foreign_keys(c, c.current(table))
+        await refill.advance_sequences(c, keeper, past, table)
+    must_allow_results(c, before)
+    _warn_of_lost_links(c, selection)
+    return {old_id: ids[old_id] for old_id in selection.made}
+
+
+def _surviving_tables(c: DdlContext, request: RestoreRequest, past: Catalog) -> list[TableDesc]:
+    """Return the requested tables that still exist in the session's database, under the names that they would get."""
+    if (
+        request.target.kind != "TABLE"
+        or request.new_table_name
+        or request.into_db not in ("", c.info.database)
+    ):
+        return []
+    return [
+        was
+        for was in request.tables(past, None)
+        if (now := c.catalog.table(c.info.database_id, was.name, was.schema_id))
+        and now.id == was.id
+        and not now.query
+    ]
+
+
+async def _check_sources(
+    c: DdlContext, view: Snapshot, sources: list[Descriptor], temporary: Collection[int]
+) -> None:
+    """Check that the user may bring these objects back, and that they were whole."""
+    for source in sources:
+        _must_own(c, source)
+        if isinstance(source, TableDesc):
+            source.refuse_lost_data()
+        if not referenced_ids(source).isdisjoint(temporary):
+            message = f'"{source.name}" depended on a temporary object at that time'
+            raise sql_error(SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE, message, hint="Choose another time.")
+    if not c.acl_checker.superuser:
+        source_ids = {source.id for source in sources}
+        async for version in descriptor_versions(c.kv.snapshot(), view.fix()):
+            if version.descriptor.id in source_ids and version.successor is None:
+                _must_own(c, version.descriptor)
+
+
+async def _check_large_objects(c: DdlContext, view: Snapshot, selection: Selection) -> None:
+    checker = c.acl_checker
+    for database in () if checker.superuser else selection.with_large_objects:
+        async for batch in LargeObjectStore(database).objects(view):
+            for large_object in batch:
+                dropped_role_ids = set(large_object.role_ids) - selection.standing.keys()
+                if not checker.acts_for(large_object.owner_id) or any(
+                    map(selection.source.by_id, dropped_role_ids)
+                ):
+                    checker.must_be_superuser(f"restore large object {large_object.oid}")
+
+
+def _must_own(c: DdlContext, state: Descriptor) -> None:
+    if isinstance(state, RoleDesc):
+        c.acl_checker.must_be_superuser(f'restore role "{state.name}"')
+    elif isinstance(state, TablespaceDesc | SubscriptionDesc):
+        c.acl_checker.must_be_superuser(f'restore {state.KIND.name} "{state.name}"')
+    elif not isinstance(state, ExtensionDesc):
+        c.acl_checker.must_own(state)
+
+
+def _check_destinations(c: DdlContext, selection: Selection) -> None:
+    """Require the privileges that creating the objects would need."""
+    if c.acl_checker.superuser:
+        return
+    for database in selection.filled:
+        c.acl_checker.must_own(database)
+    for made in selection.made.values():
+        if isinstance(made, DatabaseDesc) and not c.acl_checker.has_attribute("createdb"):
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to create database")
+        database_id = selection.id_here(getattr(made, "database_id", 0))
+        checker = AclChecker(c.catalog, database_id, c.info.role_id)
+        needed = [(getattr(made, "database_id", 0), CONNECT)] if database_id != c.info.database_id else []
+        if database_id and not selection.filled:
+            is_in_database = isinstance(made, SchemaDesc | ExtensionDesc)
+            needed.append((getattr(made, "database_id" if is_in_database else "schema_id", 0), CREATE))
+        if isinstance(made, TableDesc):
+            needed += [(trigger.function_id, EXECUTE) for trigger in made.triggers]
+            needed += [(made.group.id, CREATE)] if made.group else []
+        for old_id, privilege in needed:
+            existing = c.catalog.by_id(selection.id_here(old_id))
+            if isinstance(existing, DatabaseDesc | SchemaDesc | FunctionDesc | TablespaceDesc):
+                checker.must_have(existing, privilege)
+
+
+def _warn_of_lost_links(c: DdlContext, selection: Selection) -> None:
+    """Name what went with a dropped table, but belonged to other objects and does not come back."""
+    past = selection.source
+    for table in map(past.by_id, selection.made):
+        if not isinstance(table, TableDesc) or selection.survivor(table) is not None:
+            continue
+        for parent_id in table.parent_ids:
+            if parent_id not in selection.made:
+                c.warn(f'table "{table.name}" is no longer attached to "{past.descriptors[parent_id].name}"')
+        users = {user.id: user for user in (*past.dependents(table.id), *past.referencing(table.id))}
+        for user in users.values():
+            if user.id not in (*selection.made, *table.parent_ids) and not isinstance(
+                user, RoleDesc | SequenceDesc
+            ):
+                c.warn(f'"{user.name}" referred to table "{table.name}", and that is not restored')
