@@ -132,6 +132,9 @@ REFERENCE_SHARE: Final = 0.1
 TEMPLATE: Final = "template"
 """The operator action that copies the database of the bank workload (`txndb.sim.operators.templates`)."""
 TEMPLATE_SHARE: Final = 0.4
+MISTAKE: Final = "mistake"
+"""The operator action that loses rows and brings them back (`txndb.sim.operators.mistakes`)."""
+MISTAKE_SHARE: Final = 0.06
 JOB: Final = "job"
 """The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
@@ -447,6 +450,7 @@ def draw_options(
     if sql and (colocates or DATABASE in allowed):
         options = _with_reference_table(options, always=colocates)
     options = _with_template_copies(options) if sql and DATABASE in allowed else options
+    options = _with_mistakes(options) if sql and DATABASE in allowed else options
     options = _with_falling_bound(options) if sql and "clock" in allowed else options
     if not sql:
         return options
@@ -619,6 +623,18 @@ def _with_reference_table(options: WorldOptions, *, always: bool) -> WorldOption
         options,
         database_kinds=options.database_kinds + (REFERENCE,) * max(1, len(options.database_kinds) // 2),
         database_every_us=min(options.database_every_us, 400_000),
+    )
+
+
+def _with_mistakes(options: WorldOptions) -> WorldOptions:
+    """Bring back lost rows in some runs. That copies from a snapshot, as for a template."""
+    is_possible = options.first_version >= Since.TEMPLATE_COPIES and options.real_time_holds
+    if not is_possible or derive(options.seed, MISTAKE).random() >= MISTAKE_SHARE:
+        return options
+    return msgspec.structs.replace(
+        options,
+        database_kinds=options.database_kinds + (MISTAKE,) * max(1, len(options.database_kinds) // 2),
+        database_every_us=min(options.database_every_us, 600_000),
     )
 
 

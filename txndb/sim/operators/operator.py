@@ -35,6 +35,7 @@ from txndb.sim.operators.colocation import Colocator
 from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.jobs import JobActor
 from txndb.sim.operators.latewrite import LateWrite
+from txndb.sim.operators.mistakes import MistakeActor
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.references import ReferenceActor
 from txndb.sim.operators.scheduled_backups import ScheduledBackups
@@ -49,6 +50,7 @@ from txndb.sim.options import (
     FEED_KINDS,
     JOB,
     LATE_WRITE,
+    MISTAKE,
     REFERENCE,
     SHARD,
     STREAM,
@@ -65,7 +67,7 @@ STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
 SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
-COLOCATION_CLIENT, REFERENCE_CLIENT, TEMPLATE_CLIENT = 55_000, 57_000, 58_500
+COLOCATION_CLIENT, REFERENCE_CLIENT, MISTAKE_CLIENT, TEMPLATE_CLIENT = 55_000, 57_000, 58_400, 58_500
 """The client numbers that the operator's actions use."""
 
 
@@ -98,6 +100,7 @@ class Operator:
         self._colocator = Colocator(client, COLOCATION_CLIENT, trace, problem)
         self._references = ReferenceActor(client, REFERENCE_CLIENT, trace, problem)
         self._templates = TemplateActor(hosts, client, TEMPLATE_CLIENT, trace, problem)
+        self._mistakes = MistakeActor(client, MISTAKE_CLIENT, trace, problem)
         self._schedule = schedule
         self._trace = trace
         self._workload = workload
@@ -124,6 +127,7 @@ class Operator:
             COLOCATE: self._colocator.act,
             REFERENCE: self._references.act,
             TEMPLATE: self._templates.act,
+            MISTAKE: self._mistakes.act,
             **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **({LATE_WRITE: self._late.act} if self._late else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
@@ -147,6 +151,8 @@ class Operator:
             await self._subscriber.set_up(copies_under_faults=self._options.copies_under_faults)
         if TEMPLATE in self._options.database_kinds:
             await self._templates.set_up(client)
+        if MISTAKE in self._options.database_kinds:
+            await self._mistakes.set_up(client)
         if COLOCATE in self._options.database_kinds:
             await self._colocator.set_up(client, derive(self._options.seed, "colocation"))
         # This comes last, so that its tables are not put into the group.
@@ -194,6 +200,7 @@ class Operator:
         await self._backups.check()
         await self._jobs.check()
         await self._templates.check()
+        await self._mistakes.check(client)
         if self._feed is not None:
             await self._feed.check(client)
         problems = await self._race.check(client)
