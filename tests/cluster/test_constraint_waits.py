@@ -161,6 +161,57 @@ def test_child_with_a_period_does_not_block_new_parents():
         client.do(book(days), "COMMIT")
 
 
+def visit(days):
+    return f"INSERT INTO visit VALUES (1, '{days}')"
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        [TEMPORAL, VISIT, "CREATE INDEX ON visit (room)"],
+        [
+            STAY.format("UNIQUE (room, days WITHOUT OVERLAPS)"),
+            VISIT.replace("stay", "stay (room, PERIOD days)"),
+        ],
+        [
+            *BOOKINGS["partitioned"],
+            VISIT + " PARTITION BY LIST (room)",
+            "CREATE TABLE visits (days numrange, room int)",
+            "ALTER TABLE visit ATTACH PARTITION visits DEFAULT",
+        ],
+    ],
+    ids=["indexed", "unique", "partitioned"],
+)
+def test_child_keeps_only_the_periods_that_it_overlaps(schema):
+    one, other = begin(world_with(*schema, *map(book, ("[1,5.0)", "[5,6)", "[6,7)")), visit("[1,2)")))
+    one.do("UPDATE visit SET days = '[2,5)'")
+    other.do(visit("[1,3)"), "DELETE FROM stay WHERE days = '[5,6)'")
+    one.do("DELETE FROM stay WHERE days = '[6,7)'")
+    assert outcome_behind(one, other, "UPDATE stay SET days = '[1,4)' WHERE days = '[1,5)'") == "23503"
+
+
+@pytest.mark.parametrize("level", LEVELS[::2])
+def test_child_locks_the_period_that_replaces_its_parent_while_it_waits(level):
+    one, other = begin(world_with(TEMPORAL, VISIT, book("[1,5)")), (LEVELS[0], level))
+    one.do("UPDATE stay SET days = '[1,4)'")
+    assert outcome_behind(one, other, visit("[2,3)")) == OK
+    assert outcome_behind(other, one, "DELETE FROM stay") == "23503"
+
+
+def test_removal_of_a_period_waits_for_the_deletion_of_its_child():
+    one, other = begin(world_with(TEMPORAL, VISIT, book("[1,5)"), visit("[2,3)")))
+    one.do("DELETE FROM visit")
+    assert outcome_behind(one, other, "DELETE FROM stay") == OK
+
+
+def test_removal_of_a_period_waits_for_all_children_beside_an_older_release():
+    one, other = begin(
+        world_with(TEMPORAL, VISIT, book("[1,5)"), book("[5,6)"), binary_version=Since.PERIOD_LOCKS - 1)
+    )
+    one.do(visit("[2,3)"))
+    assert outcome_behind(one, other, "DELETE FROM stay WHERE days = '[5,6)'") == OK
+
+
 def test_uncommitted_foreign_key_with_a_period_keeps_its_parents():
     world = world_with(TEMPORAL, book("[1,5)"))
     one = Client(world, 1, "BEGIN", VISIT, "INSERT INTO visit VALUES (1, '[2,3)')")

@@ -224,6 +224,8 @@ class Since:
     ORDERED_SEQUENCES: Final = 18
     """A sequence's counter may name a source, which other nodes ask for values (rule Y11)."""
 
+    PERIOD_LOCKS: Final = 19
+    """A child with a PERIOD locks each parent that it overlaps, so other periods can be removed beside it (K13)."""
     XID8_COLUMNS: Final = 19
     """A stored `bigint` may have the modifier that says that it was declared as `xid8`."""
     STABLE_OIDS: Final = 19

@@ -15,6 +15,7 @@ from txndb.sql.catalog.store import sequence_key
 from txndb.sql.catalog.uses import NO_KEYS
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data import backfill
+from txndb.sql.executor import exclusion
 from txndb.sql.executor.constraints import foreign_keys
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
@@ -163,6 +164,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
     "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
+    "K13": [Variant(exclusion, "lock_guards", lambda groups, x: x.txn.guarded_view())],
+    "K13-period": [Variant(foreign_keys, "_lock_periods", lambda keys, txn: asyncio.sleep(0))],
     "D11": [Variant(CatalogUse, "must_lock_reads", lambda self, plan: False), _WRITERS_NOT_SHUT_OUT],
     "D11-parent": [
         Variant(CatalogUse, "is_uncommitted", lambda self, table, foreign_key: False),

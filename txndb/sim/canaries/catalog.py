@@ -228,6 +228,10 @@ CANARIES: Final = (
         caught_by="checker of snapshots",
     ),
     Canary("K12", "a prefetch reports a parent without reading it", scene=DDL, caught_by="checker of ddl"),
+    Canary("K13", "an exclusion constraint is checked without its guard", script="stories/K13_checks_queue"),
+    Canary(
+        "K13-period", "a child does not lock the periods that it overlaps", script="stories/K13_checks_queue"
+    ),
     Canary(
         "D11",
         "a migration at READ COMMITTED reads its table without locks",

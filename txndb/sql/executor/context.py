@@ -76,6 +76,9 @@ class SessionTransaction(Protocol):
     @property
     def catalog_use(self) -> TransactionCatalog: ...
 
+    @property
+    def cluster_version(self) -> int: ...
+
 
 class TransactionCatalog(Protocol):
     """What the executor needs to know of a transaction's DDL and reference tables."""

@@ -7,7 +7,7 @@ the rows that it finds: the existence keys of the removed keys keep new children
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final, cast
 
@@ -39,6 +39,7 @@ SEARCH_WORK: Final = 64
 """The cost of one search for children, counted in rows of an ordinary operator."""
 Filter = Callable[[Sequence[Datum], EvalContext], bytes]
 Read = Callable[[], Awaitable[list[bytes | None]]]
+Choice = Callable[["TableSearch", Rows], Awaitable[Rows]]
 
 
 class ChildSearch:
@@ -69,6 +70,14 @@ class ChildSearch:
                     await snapshot.require_unchanged(table.codec.primary.unique_keys(rows))
                 yield table, rows
 
+    async def find_chosen(
+        self, removed: RemovedKeys, guards: Collection[bytes], choose: Choice, x: ExecContext
+    ) -> AsyncIterator[tuple[TableSearch, Rows]]:
+        """Lock and yield only the children that `choose` returns. The existence keys of `guards` keep new ones out."""
+        for table in self.tables.values():
+            async for rows in table.find_guarded(removed, guards, x, Lock.SHARED, choose):
+                yield table, rows
+
     def rows_to_change(self, removed: RemovedKeys, x: ExecContext) -> AsyncIterator[Rows]:
         """Yield the children of these keys for an action, in the column layout of the foreign key's table."""
         return rebatched(table.to_root(rows) async for table, rows in self.find(removed, x, Lock.EXCLUSIVE))
@@ -92,6 +101,7 @@ class TableSearch:
     def __init__(self, reference: Reference, root: TableDesc) -> None:
         self._reference = reference
         self.codec = reference.child
+        self.foreign_key = reference.desc
         self._reshape = reshaper(self.codec.table, root) if root.strategy else None
         self._parent_column = dict(zip(reference.columns, reference.parent_columns, strict=True))
         ours = [_equality(self.codec, p) for p in reference.columns]
@@ -138,7 +148,7 @@ class TableSearch:
         is_exact = self._depth == len(self._parent_column)
         # The children of a reference table do not lock its existence keys.
         if not is_exact and txn_of(x).may_use_guards and not self._reference.parent.table.is_reference:
-            return self._find_guarded(removed, x, lock)
+            return self.find_guarded(removed, removed, x, lock)
         if self._index is None:
             return self._lock_table(removed, x, lock)
         return self._scan_index(self._index, removed, x, lock, needs_one=needs_one)
@@ -147,7 +157,14 @@ class TableSearch:
         async for rows in self._scan_table(removed, x, txn_of(x)):
             yield await self._locked(rows, x, lock)
 
-    async def _find_guarded(self, removed: RemovedKeys, x: ExecContext, lock: Lock) -> AsyncIterator[Rows]:
+    async def find_guarded(
+        self,
+        removed: RemovedKeys,
+        guards: Collection[bytes],
+        x: ExecContext,
+        lock: Lock,
+        choose: Choice | None = None,
+    ) -> AsyncIterator[Rows]:
         """Find the children without locks, and then lock them. If one is gone by then, it may have got another primary
         key, so the search is repeated."""
         txn = txn_of(x)
@@ -156,9 +173,9 @@ class TableSearch:
         is_complete = False
         while not is_complete:
             is_complete = True
-            view = await txn.guarded_view(list(map(existence_key_of, removed)))
+            view = await txn.guarded_view(list(map(existence_key_of, guards)))
             async for seen in self._scan_unlocked(removed, x, view):
-                keys = codec.primary.unique_keys(seen)
+                keys = codec.primary.unique_keys(seen if choose is None else await choose(self, seen))
                 keys = sorted(set(keys).difference(returned.among(keys)))
                 rows = await self._children_among(await txn.get(keys, lock), removed)
                 is_complete = is_complete and len(rows) == len(keys)

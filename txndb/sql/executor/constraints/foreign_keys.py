@@ -11,8 +11,8 @@ Invariants:
    constraint yet, and so may remove the key without locking its existence key (rule D11).
 3. A parent in a reference table needs no lock, because the catalog lease keeps it until the commit (rule N9).
 4. Under snapshot isolation, a parent must also be in the snapshot, and must not have been removed since (rule I1).
-5. A child with a PERIOD has as parents all rows that agree with it in the other columns. The existence key is that of
-   those columns. The check then scans the parents' index entries, without a lock where rule K13 allows that.
+5. A child with a PERIOD locks the existence keys of the parents that it overlaps, and then that of its other columns,
+   on which removals that lock their reads queue. It scans the parents' index without a lock where rule K13 allows that.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc, column_type, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Row
-from txndb.sql.executor.constraints.periods import PERIOD_WORK, covered_time
+from txndb.sql.executor.constraints.periods import PERIOD_WORK, Periods, stored_periods
 from txndb.sql.executor.constraints.referenced_partition import StoredKey, stored_key
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
@@ -37,6 +37,7 @@ from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_co
 from txndb.sql.executor.writes.writer import PREFETCHED_ROWS_MAX, txn_of, value_text
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import CITEXT, MONEY
+from txndb.sql.types.nested import multiranges
 from txndb.txn.api import Lock, ReadView, TransactionSnapshot, Txn, existence_key_of
 
 REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
@@ -239,6 +240,40 @@ def scalar_part_of(catalog: Catalog, reference: Reference) -> ScalarPart:
     return found
 
 
+class _Coverage:
+    """Child rows of a temporal foreign key, grouped by their other columns, to be compared with their parents."""
+
+    def __init__(self, reference: Reference, rows: Rows, catalog: Catalog) -> None:
+        self._reference = reference
+        self._catalog = catalog
+        self.groups: dict[bytes, Rows] = {}
+        for key, row in zip(scalar_part_of(catalog, reference).keys_of(rows), rows, strict=True):
+            self.groups.setdefault(key, []).append(row)
+
+    async def read(self, view: ReadView, x: ExecContext) -> tuple[Rows, set[bytes]]:
+        """Return the children that are not covered, and the keys of the parents that overlap any child."""
+        reference = self._reference
+        *scalars, at = reference.parent_columns
+        uncovered: Rows = []
+        parent_keys: set[bytes] = set()
+        for key, children in self.groups.items():
+            parent = reference.parent_row_for(children[0])
+            index = reference.place_of(key, parent, self._catalog).unique_index
+            needed = Periods([row[reference.columns[-1]] for row in children])
+            merged: list[str] = []
+            async for page in stored_periods(index, [parent[p] for p in scalars], view, x):
+                periods = list(filter(needed.overlaps, page))
+                merged.append(multiranges.make(periods))
+                parents = [(*parent[:at], period, *parent[at + 1 :]) for period in periods]
+                parent_keys.update(reference.key.referenced_keys(parents))
+            covered = Periods(merged)
+            for row in children:
+                if not covered.contains(row[reference.columns[-1]]):
+                    uncovered.append(row)
+                await x.yield_to_loop(PERIOD_WORK)
+        return uncovered, parent_keys
+
+
 async def uncovered_rows(
     reference: Reference,
     rows: Rows,
@@ -250,27 +285,27 @@ async def uncovered_rows(
 ) -> Rows:
     """Return the child rows of a temporal foreign key whose periods their parents do not cover (invariant 5).
 
-    The parents' existence is locked, unless they are read through `view`. `locks_keys` also locks their index entries
-    (invariant 2).
+    The parents' existence is locked, unless they are read through `view`. A parent may be replaced before its lock is
+    granted, so they are read until all are locked. `locks_keys` also locks their index entries (invariant 2).
     """
-    scalar = scalar_part_of(catalog, reference)
-    rows_by_key: dict[bytes, Rows] = {}
-    for key, row in zip(scalar.keys_of(rows), rows, strict=True):
-        rows_by_key.setdefault(key, []).append(row)
-    if view is None:
-        txn = txn_of(x)
-        await txn.get(list(map(existence_key_of, rows_by_key)), Lock.SHARED)
+    coverage = _Coverage(reference, rows, catalog)
+    if view is not None:
+        return (await coverage.read(view, x))[0]
+    txn = txn_of(x)
+    _, parent_keys = await coverage.read(txn.unlocked_view(at_once=True), x)
+    locked: set[bytes] = set()
+    while True:
+        await _lock_periods(sorted(parent_keys - locked), txn)
+        await txn.get(list(map(existence_key_of, coverage.groups)), Lock.SHARED)
+        locked |= parent_keys
         view = txn.unlocked_view(at_once=True) if txn.may_use_guards and not locks_keys else txn
-    uncovered: Rows = []
-    for key, children in rows_by_key.items():
-        parent_row = reference.parent_row_for(children[0])
-        index = reference.place_of(key, parent_row, catalog).unique_index
-        covered = await covered_time(index, [parent_row[p] for p in scalar.parent_columns], view, x)
-        for row in children:
-            if not covered.contains(row[reference.columns[-1]]):
-                uncovered.append(row)
-            await x.yield_to_loop(PERIOD_WORK)
-    return uncovered
+        uncovered, parent_keys = await coverage.read(view, x)
+        if parent_keys <= locked:
+            return uncovered
+
+
+async def _lock_periods(parent_keys: list[bytes], txn: Txn) -> None:
+    await txn.get(list(map(existence_key_of, parent_keys)), Lock.SHARED)
 
 
 async def _check_periods(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
@@ -43,12 +43,11 @@ class Periods:
         )
 
 
-async def covered_time(index: IndexCodec, values: Sequence[Datum], view: ReadView, x: ExecContext) -> Periods:
-    """Read the periods of the rows that have these values in the other columns of a temporal key."""
+async def stored_periods(
+    index: IndexCodec, values: Sequence[Datum], view: ReadView, x: ExecContext
+) -> AsyncIterator[list[str]]:
+    """Yield the periods of the rows that have these values in the other columns of a temporal key."""
     prefix = index.encoder(len(values))(values)
-    merged: list[str] = []
     async for page in view.scan(prefix, prefix_end(prefix), lock=Lock.SHARED):
-        periods = (index.decode(value)[len(values)] for _, value in page)
-        merged.append(multiranges.make(filter(None, periods)))
+        yield [period for _, value in page if (period := index.decode(value)[len(values)])]
         await x.yield_to_loop(PERIOD_WORK * len(page))
-    return Periods(merged)

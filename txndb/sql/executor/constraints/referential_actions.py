@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc
@@ -29,10 +30,11 @@ from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.constraints.child_cache import ChildCache, UpcomingKeys
-from txndb.sql.executor.constraints.child_search import ChildSearch
+from txndb.sql.executor.constraints.child_search import ChildSearch, TableSearch
 from txndb.sql.executor.constraints.foreign_keys import (
     Reference,
     RemovedKeys,
+    reference_of,
     references_to,
     scalar_part_of,
     uncovered_rows,
@@ -158,13 +160,28 @@ class ReferentialAction:
         for key, row in removed.items():
             groups.setdefault(scalar.key_of_parent(row), {})[key] = row
             await x.yield_to_loop(1)
-        await lock_removed_keys(groups, x)
+        txn = txn_of(x)
+
+        async def orphans(table: TableSearch, rows: Rows) -> Rows:
+            """Return the rows that have lost a period. Under a key that is NOT VALID, others may be uncovered too."""
+            own = reference_of(x.catalog, table.codec.table, table.foreign_key)
+            at = own.columns[-1]
+            rows = [
+                row for key, row in table.with_parent_keys(rows) if row[at] and lost[key].overlaps(row[at])
+            ]
+            view = txn.unlocked_view(at_once=True) if txn.may_use_guards else txn
+            return await uncovered_rows(own, rows, x, x.catalog, view)
+
+        lost = {prefix: Periods([row[period] for row in rows.values()]) for prefix, rows in groups.items()}
         one_of_each = {prefix: next(iter(rows.values())) for prefix, rows in groups.items()}
+        if txn.may_use_guards and x.work.block.cluster_version >= Since.PERIOD_LOCKS:
+            batches = self.search.find_chosen(one_of_each, removed, orphans, x)
+        else:
+            await lock_removed_keys(groups, x)
+            batches = self.search.find(one_of_each, x, Lock.SHARED)
         needed: set[bytes] = set()
-        async for table, found in self.search.find(one_of_each, x, Lock.SHARED):
-            children = [row for row in table.to_root(found) if row[reference.columns[-1]] is not None]
-            for child in await uncovered_rows(reference, children, x, x.catalog):
-                # The children of a key that is NOT VALID may never have been covered.
+        async for table, found in batches:
+            for child in table.to_root(await orphans(table, found)):
                 own_time = Periods([child[reference.columns[-1]]])
                 parents = groups[scalar.keys_of([child])[0]]
                 needed.update(key for key, row in parents.items() if own_time.overlaps(row[period]))
