@@ -9,6 +9,7 @@ from asyncio import Task
 
 import pytest
 
+from tests.support.cluster.clients import POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
 from tests.support.skips import Capability, require
@@ -273,3 +274,18 @@ def test_only_long_statements_are_folded_with_or_without_a_plan():
         assert "folded" not in _with_plan(StatementKey(0, 0, "SELECT $1"), plan)
         cell = _with_plan(StatementKey(0, 0, "SELECT " + "a, " * 99 + "z"), plan)
         assert re.match(r'<details><summary id=[^>]+><code class="folded">SELECT.*z</code>', cell)
+
+
+def test_sessions_page_shows_waits_for_metadata_locks_in_both_directions():
+    world = ConsoleWorld()
+    Client(world, 1, "CREATE TABLE a (k int)", "CREATE TABLE b (k int)", POSTGRES_18)
+    builder, writer = Client(world, 2, "BEGIN", "CREATE INDEX ON a (k)"), Client(world, 3)
+    reader, dropper = Client(world, 3, "BEGIN", "TABLE b"), Client(world, 2)
+    waits = [(writer, "DELETE FROM a", builder), (dropper, "DROP TABLE b", reader)]
+    for waiter, sql, blocker in waits:
+        assert waiter.send(sql) == WAITS
+        row = rf"{waiter.pid} \| {sql} \| [^|]+ \| metadata \| {blocker.pid} \| idle in transaction"
+        assert re.search(row, world.text("sessions"))
+        blocker.do("COMMIT")
+        assert waiter.outcome() != WAITS
+    assert "No session is waiting for a lock." in world.text("sessions")
