@@ -304,6 +304,16 @@ def test_merge_locks_only_the_rows_that_it_matches(is_partitioned):
     [
         ("SELECT v FROM t JOIN unnest(ARRAY[2]) s ON k + 0 = s FOR UPDATE OF t", [2]),
         ("SELECT b.v FROM t a, t b WHERE a.k * 2 = b.k + 4 AND a.k > b.k FOR SHARE", [2, 3]),
+        (
+            "SELECT b.v FROM t a, t b WHERE a.k * 2 = b.k + 4 AND a.k > b.k FOR SHARE OF a FOR UPDATE OF b",
+            [2, 3],
+        ),
+        ("SELECT v FROM (SELECT v, k - 2 AS d FROM t) s ORDER BY abs(d) LIMIT 1 FOR UPDATE", [2]),
+        (
+            "MERGE INTO t USING (SELECT) s ON true WHEN MATCHED AND k = 1 THEN DO NOTHING "
+            "WHEN MATCHED AND 1 / (k - 1) = 1 THEN UPDATE SET v = v RETURNING v",
+            [2],
+        ),
         ("SELECT v FROM t WHERE k + 0 IN (SELECT min(k) + 1 FROM t) FOR UPDATE", [2]),
         ("SELECT v FROM t ORDER BY abs(k - 2) LIMIT 1 FOR UPDATE", [2]),
         ("SELECT v FROM (SELECT * FROM t ORDER BY v FOR UPDATE) s WHERE k = 2", [2]),
@@ -322,3 +332,20 @@ def test_locking_clause_locks_the_rows_that_remain_after_joins_and_sorts(query, 
     assert other.rows == [(21,)]
     free = one.do("SELECT k FROM t FOR UPDATE SKIP LOCKED")
     assert [k for k in range(1, 5) if (k,) not in free] == locked
+
+
+def test_for_update_blocks_references_only_to_the_rows_that_it_returns():
+    one, other = begin(
+        world_with(*TAGS, "INSERT INTO tag (n) VALUES (2)", "CREATE TABLE c (n int REFERENCES tag (n))")
+    )
+    one.do("SELECT FROM tag WHERE n > 0 ORDER BY -n LIMIT 1 FOR UPDATE")
+    other.do("INSERT INTO c VALUES (1)")
+    assert outcome_behind(one, other, "INSERT INTO c VALUES (2)") == OK
+
+
+def test_upsert_waits_for_another_unique_key_only_if_it_inserts():
+    one, other = begin(world_with(*TAGS))
+    one.do("INSERT INTO tag VALUES (2, 2)")
+    upsert = "INSERT INTO tag VALUES {} ON CONFLICT (id) DO UPDATE SET id = tag.id + 10"
+    other.do(upsert.format("(1, 2)"))
+    assert outcome_behind(one, other, upsert.format("(11, 3), (11, 2)")) == "23505"

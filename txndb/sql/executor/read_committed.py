@@ -16,7 +16,7 @@ starting again (rule I1).
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from itertools import chain, filterfalse
+from itertools import filterfalse
 from typing import Final, cast
 
 from txndb.errors import ConcurrentUpdateError, InternalError
@@ -41,6 +41,8 @@ from txndb.txn.api import (
 from txndb.txn.buffer.key_set import KeySet
 
 KeysOf = Callable[[Rows], list[bytes]]
+ChosenKeys = KeysOf | dict[Lock, KeysOf]
+"""Gives the keys to lock for some result rows, either for all lock strengths or for each."""
 SEEN_BYTES_MAX: Final = 4 * 1024 * 1024
 """The memory for the values that were read at the snapshot and are not locked yet."""
 SEEN_ROW_BYTES: Final = 150
@@ -149,11 +151,11 @@ class StatementView:
         if differs or txn.newest_locked > self.snapshot.fix():
             raise RestartStatementError
 
-    def want_existence_keys(self, keys: list[bytes]) -> None:
-        """Make `choose` lock these keys after the rows. A transaction that holds a row's lock may still need them."""
+    def want_existence_keys(self, row_key: bytes, keys: list[bytes]) -> None:
+        """Make `choose` lock these keys if it locks the row, but last, because the row's holder may need them."""
         if self._existence_keys is None:
             self._existence_keys = Spool(rows_bytes)
-        self._existence_keys.append(keys, self.txn.memory)
+        self._existence_keys.append([row_key, *keys], self.txn.memory)
 
     async def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         choice = self._choice
@@ -163,14 +165,14 @@ class StatementView:
             )
         if choice.seen_bytes > min(SEEN_BYTES_MAX, self.txn.memory.write_buffer_bytes):
             if choice.locks_all_seen:
-                await self._lock_and_compare(choice, None)
+                await self._lock_and_compare(choice, None, [])
             choice.seen = {wanted_lock: {} for wanted_lock in choice.seen}
             choice.seen_bytes = 0
         if pairs:
             choice.seen.setdefault(lock, {}).update(pairs)
             choice.seen_bytes += SEEN_ROW_BYTES * len(pairs) + sum([len(value) for _, value in pairs])
 
-    async def choose(self, batches: AsyncIterator[Rows], keys_of: KeysOf | None) -> Spool[Rows]:
+    async def choose(self, batches: AsyncIterator[Rows], keys_of: ChosenKeys | None) -> Spool[Rows]:
         """Read and return all batches, and lock the rows for which their scans request locks. With `keys_of`, only
         the returned rows are locked. Raise `RestartStatementError` if a locked row has changed since the snapshot.
         """
@@ -181,28 +183,31 @@ class StatementView:
         try:
             async for rows in batches:
                 if keys_of is not None:
-                    await self._lock_and_compare(choice, keys_of(rows))
+                    await self._lock_and_compare(choice, keys_of, rows)
                 if not choice.has_changed:
                     chosen.append(rows, self.txn.memory)
         finally:
             self._choice = outer
         if keys_of is None:
-            await self._lock_and_compare(choice, None)
+            await self._lock_and_compare(choice, None, [])
         if choice.has_changed:
             raise RestartStatementError
         if self._existence_keys is not None and outer is None:
             for page in self._existence_keys.pages():
-                await self.txn.lock(list(chain.from_iterable(page)))
+                held = self._held.get(Lock.UPDATE)
+                locked = () if held is None else held.among([keys[0] for keys in page])
+                await self.txn.lock([key for keys in page if keys[0] in locked for key in keys[1:]])
             self._existence_keys = None
         return chosen
 
-    async def _lock_and_compare(self, choice: _Choice, row_keys: list[bytes] | None) -> None:
-        """Lock the rows of `row_keys`, or else all that were seen, and note whether any of them has changed."""
+    async def _lock_and_compare(self, choice: _Choice, keys_of: ChosenKeys | None, rows: Rows) -> None:
+        """Lock the stored rows of `rows`, or else all that were seen, and note whether any of them has changed."""
         txn = self.txn
         txn.newest_locked = Timestamp(0)
         for lock in sorted(choice.seen, reverse=True):
             seen = choice.seen[lock]
-            keys = list(seen) if row_keys is None else row_keys
+            chosen_keys = keys_of.get(lock) if isinstance(keys_of, dict) else keys_of
+            keys = list(seen) if chosen_keys is None else chosen_keys(rows)
             if lock in self._held:
                 keys = list(filterfalse(self._held[lock].among(keys).__contains__, keys))
             else:

@@ -133,12 +133,12 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
 def _waiting_targets(query: ast.Query, plan: Logical, wanted: Wanted) -> tuple[LockTarget, ...]:
     """Return the tables of a clause that waits, if a join or a sort decides which rows to lock, or in which order.
 
-    They must have one lock strength, and lie outside subqueries. Otherwise their scans lock all rows that they return.
+    Only filters, projections and joins may lie above them. Otherwise their scans lock all rows that they return.
     """
     if not query.order_by and not any(isinstance(node, Join | Apply) for node in walk_plan(plan)):
         return ()
     scans = [scan for scan in _joined_scans(plan) if scan.columns[0].id in wanted and not scan.wait_policy]
-    if len(scans) < len(wanted) or len(set(wanted.values())) != 1:
+    if len(scans) < len(wanted):
         return ()
     return tuple(
         LockTarget(scan.table, key_of(scan.table, scan.columns), *wanted[scan.columns[0].id])
@@ -150,7 +150,7 @@ def _joined_scans(plan: Logical) -> Iterator[Scan]:
     """Yield the scans of which each output row contains one whole row."""
     if isinstance(plan, Scan):
         yield plan
-    elif isinstance(plan, Filter | Apply):
+    elif isinstance(plan, Filter | Apply | Project):
         yield from _joined_scans(plan.input)
     elif isinstance(plan, Join) and plan.kind in (JoinKind.INNER, JoinKind.LEFT):
         yield from _joined_scans(plan.left)

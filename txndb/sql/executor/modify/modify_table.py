@@ -24,10 +24,28 @@ from txndb.sql.executor.routine_runtime import routines_of, watching_writes, wri
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
 from txndb.sql.executor.statement_snapshot import hiding_writes
-from txndb.sql.plan.physical import InsertPlan, ModifyPlan, UpdatePlan
+from txndb.sql.plan.expr import And, Case, Const, is_volatile
+from txndb.sql.plan.physical import FilterRows, InsertPlan, ModifyPlan, Physical, UpdatePlan
+from txndb.sql.types.core import BOOL
 
 WRITTEN_ROWS_MAX = 1024
 """The most rows that are checked and written together, between two turns of the event loop."""
+
+
+def _rows_with_action(plan: UpdatePlan) -> Physical:
+    """Return the input of MERGE without the rows that it leaves alone, so that they are not locked.
+
+    The conditions are evaluated again to choose a row's action, so nothing is left out if one is volatile.
+    """
+    source = plan.input
+    if any(is_volatile(condition) for action in plan.actions for condition in action.conditions):
+        return source
+    whens = tuple(
+        (And(BOOL, (Const(BOOL, True), *action.conditions)), Const(BOOL, bool(action.event)))
+        for action in plan.actions
+    )
+    has_action = Case(BOOL, whens, Const(BOOL, False))
+    return FilterRows(input=source, layout=source.layout, width=source.width, conditions=(has_action,))
 
 
 class ModifyTable:
@@ -42,8 +60,8 @@ class ModifyTable:
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
         if self._is_insert or self.target.is_view:
             self.input = builder.root(source)
-        elif dml.is_merge:
-            self.input = builder.root(source, dml.matched_keys)
+        elif isinstance(plan, UpdatePlan) and dml.is_merge:
+            self.input = builder.root(_rows_with_action(plan), dml.matched_keys)
         else:
             keys_of = self.target.codec.primary.unique_keys if dml.router is None else dml.router.primary_keys
             self.input = builder.root(source, keys_of)

@@ -189,18 +189,29 @@ class ResultRelation:
             return dict.fromkeys(keys) | await lock_absent_keys(txn, self.keys_by_row(rows))
         while True:
             mark = txn.lock_mark() if conflict is not None and txn.no_wound else None
-            values = dict(zip(keys, await txn.get(list(keys), Lock.EXCLUSIVE), strict=True))
             if mark is None:
-                return values
+                return await _lock_and_read(list(keys), txn)
+            values = await self._lock_for_upsert(keys, txn)
             row_keys = [
                 self.codec.row_key(index, entry)
                 for key, index in keys.items()
-                if (entry := values[key]) is not None and not index.primary and index in self.arbiters
+                if (entry := values.get(key)) is not None and not index.primary and index in self.arbiters
             ]
             if not row_keys or await txn.try_lock(row_keys):
                 return values
             await txn.downgrade_locks(mark)
             await txn.lock(row_keys)
+
+    async def _lock_for_upsert(self, keys: dict[bytes, IndexCodec], txn: Txn) -> dict[bytes, bytes | None]:
+        """Lock and read these keys, but wait only for those of the arbiters if no row is going to be inserted."""
+        deciding = [key for key, index in keys.items() if index in self.arbiters]
+        mark = txn.lock_mark()
+        if 0 < len(deciding) < len(keys) and not await txn.prefetch(list(keys)):
+            values = await _lock_and_read(deciding, txn)
+            if None not in values.values():
+                return values
+            await txn.downgrade_locks(mark)
+        return await _lock_and_read(list(keys), txn)
 
     async def find_conflict(self, row: Row, x: ExecContext, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
@@ -251,6 +262,8 @@ class ResultRelation:
             existing = await self._find_locked_conflict(row, x, conflict, locked)
             if existing is None:
                 for index, key in conflict_keys(row, self.non_arbiters):
+                    if key not in locked and len(key) <= KEY_BYTES_MAX:
+                        locked |= await _lock_and_read([key], txn)
                     if _current_value(key, txn, locked) is not None:
                         raise unique_violation(codec, index.index, row, x.env)
                 if txn.snapshot is not None:
@@ -283,6 +296,10 @@ class ResultRelation:
         for _, run in groupby(changes, key=_is_insert):
             old, new = zip(*run, strict=True)
             self.writer.queue_after_checks(x, list(filter(None, old)), list(new))
+
+
+async def _lock_and_read(keys: list[bytes], txn: Txn) -> dict[bytes, bytes | None]:
+    return dict(zip(keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True))
 
 
 def _is_insert(change: tuple[Row | None, Row]) -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, rebatched
-from txndb.sql.executor.read_committed import KeysOf, StatementView
+from txndb.sql.executor.read_committed import ChosenKeys, StatementView
 from txndb.sql.executor.spill.spool import Spool
 
 
@@ -18,7 +18,7 @@ class LockAndRecheck(Operator):
     """
 
     input: Operator
-    keys_of: KeysOf | None
+    keys_of: ChosenKeys | None
 
     @property
     def streams(self) -> bool:

@@ -16,7 +16,7 @@ unique keys that foreign keys refer to.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -148,18 +148,22 @@ class _LockingView:
         except LockTimeoutError:
             raise row_is_locked(self._locking.table) from None
 
-    async def _lock_existence_keys(self, existence_keys: list[bytes]) -> None:
+    async def _lock_existence_keys(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+        existence_keys = self._locking.existence_keys
+        if existence_keys is None:
+            return
         read_committed = read_committed_view(self._below)
         if read_committed is None:
-            await self._txn.lock(existence_keys)
+            await self._txn.lock(existence_keys([value for _, value in rows]))
         else:
-            read_committed.want_existence_keys(existence_keys)
+            for key, value in rows:
+                read_committed.want_existence_keys(key, existence_keys([value]))
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():
             values = await self._below.get(keys, lock)
-            if lock and self._locking.existence_keys is not None:
-                await self._lock_existence_keys(self._locking.existence_keys(values))
+            if lock:
+                await self._lock_existence_keys(zip(keys, values, strict=True))
         return values
 
     async def scan(
@@ -178,10 +182,8 @@ class _LockingView:
                 page = await anext(pages, None)
                 if page is None:
                     return
-                if lock and self._locking.existence_keys is not None:
-                    await self._lock_existence_keys(
-                        self._locking.existence_keys([value for _, value in page])
-                    )
+                if lock:
+                    await self._lock_existence_keys(page)
             yield page
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
