@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support.cluster.clients import POSTGRES_18
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.errors import RetryError, SqlError, TxndbError
 from txndb.ranges import contention
@@ -86,6 +87,27 @@ def test_request_for_a_metadata_lock_is_told_of_its_idle_or_busy_blocker(stateme
     assert bool(notices) == (last == "SELECT")
     world.wait(4)
     assert [notice.message.partition(",")[0] for notice in notices] == [f"waiting for process {pid}"]
+
+
+def test_postgres18_delays_only_the_notice_of_a_wait_between_ordinary_writers() -> None:
+    world = leased()
+    world.at(1, POSTGRES_18)
+    holder = world.connect(2)
+    waiter, notices = listening(world, 3)
+    for held, wanted, is_delayed in (
+        (["BEGIN", WRITE], WRITE, True),
+        (["BEGIN ISOLATION LEVEL SERIALIZABLE", WRITE], WRITE, False),
+        (["BEGIN", WRITE], "ALTER TABLE t ADD w int", False),
+    ):
+        world.execute(holder, *held)
+        waiting = world.start(waiter.execute(wanted))
+        world.wait(3)
+        if is_delayed:
+            assert not notices
+            world.wait(3.5)
+        assert "idle in a transaction" in notices.pop().message
+        world.execute(holder, "COMMIT")
+        world.finish(waiting)
 
 
 def test_lock_wait_notice_names_the_transaction_at_the_head_of_the_wait_chain_once_it_is_idle() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.clients import OK, WAITS, Client
+from tests.support.cluster.clients import OK, POSTGRES_15, WAITS, Client
 
 REFERENCE = "ALTER TABLE u SET TABLESPACE txndb_reference"
 
@@ -74,7 +74,8 @@ def test_savepoint_releases_locks_after_a_temporary_table(world):
 
 def test_newcomers_queue_behind_the_scan_of_a_migration(world):
     present = Client(world, 2, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
-    migration, newcomer = Client(world, 1, "BEGIN", "ALTER TABLE u ADD w int"), Client(world, 3)
+    newcomer = Client(world, 3, POSTGRES_15)  # In that mode, the migration takes no metadata lock on `t`.
+    migration = Client(world, 1, "BEGIN ISOLATION LEVEL READ COMMITTED", "ALTER TABLE u ADD w int")
     assert migration.send("UPDATE u SET w = (SELECT sum(v) FROM t)", "COMMIT", within_s=2) == WAITS
     assert newcomer.send("BEGIN", "UPDATE t SET v = 0 WHERE k = 2") == WAITS
     present.do("UPDATE t SET v = 0 WHERE k = 3", "COMMIT")
@@ -95,3 +96,29 @@ def test_concurrent_index_build_waits_for_a_row_without_wounding_its_writer(worl
     second.do("UPDATE t SET v = 3 WHERE k > 2990", "COMMIT")
     assert builder.outcome() == OK
     assert builder.do("INSPECT TABLE t") == []
+
+
+GRANT = "GRANT SELECT ON t TO PUBLIC"
+COMMENT = "COMMENT ON TABLE t IS 'numbers'"
+SLOW_QUERY = "SELECT v, pg_sleep(0.5)::text FROM t"
+
+
+@pytest.mark.parametrize("copy", ["REFRESH MATERIALIZED VIEW m", f"CREATE TABLE n AS {SLOW_QUERY}"])
+def test_grant_and_comment_do_not_wait_for_a_copy_of_the_table_but_a_rewrite_does(world, copy):
+    copier = Client(world, 1, f"CREATE MATERIALIZED VIEW m AS {SLOW_QUERY} WITH NO DATA", "BEGIN")
+    assert copier.send(copy, within_s=0.2) == WAITS
+    other = Client(world, 2, GRANT, COMMENT)
+    assert other.send("ALTER TABLE t ADD w float DEFAULT random()") == WAITS
+    assert copier.outcome(1) == OK
+    copier.do("COMMIT")
+    assert other.outcome() == OK
+    assert copier.do("SELECT obj_description('t'::regclass), count(w) FROM t") == [("numbers", 3)]
+
+
+def test_grant_and_comment_wait_for_a_change_of_the_table_and_pause_nobody(world):
+    migration = Client(world, 1, "BEGIN", "ALTER TABLE t ADD w int")
+    granter, commenter = Client(world, 2), Client(world, 3)
+    assert granter.send(GRANT) == commenter.send(COMMENT) == WAITS
+    Client(world, 2, "TABLE t", "UPDATE t SET v = 0")
+    migration.do("COMMIT")
+    assert granter.outcome() == commenter.outcome() == OK

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.clients import OK, POSTGRES_18, WAITS, Client
+from tests.support.cluster.clients import OK, POSTGRES_15, POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds, leased
 from txndb.releases.versions import Since
 
@@ -64,8 +64,44 @@ def test_migration_of_two_tables_shuts_out_the_writers_of_both(world):
 
 
 def test_change_of_the_catalog_alone_blocks_nobody_before_its_commit(world):
-    migration = Client(world, 1, "BEGIN", ADD_COLUMN, "UPDATE t SET w = 1 WHERE k = 3")
+    migration = Client(world, 1, "BEGIN", ADD_COLUMN, "INSERT INTO u VALUES (2)", "TABLE u")
     Client(world, 2, WRITE, "BEGIN", OTHER_WRITE, "COMMIT")
+    migration.do("COMMIT")
+
+
+@pytest.mark.parametrize(
+    ("statements", "write"),
+    [
+        ([ADD_COLUMN, "UPDATE t SET w = 1 WHERE k = 1"], WRITE),
+        ([ADD_COLUMN, "SELECT FROM t WHERE k = 1"], WRITE),
+        ([ADD_COLUMN, "INSERT INTO t VALUES (4)"], "INSERT INTO t VALUES (4) ON CONFLICT DO NOTHING"),
+        ([ADD_COLUMN, "UPDATE u SET v = 0 WHERE k = 1"], "UPDATE u SET v = 1"),
+        (
+            ["CREATE TABLE c (k int REFERENCES t ON DELETE CASCADE)", "INSERT INTO c VALUES (1)"],
+            "DELETE FROM t",
+        ),
+    ],
+    ids=["update", "read", "insert", "other table", "new child"],
+)
+def test_migration_shuts_out_writers_before_it_locks_a_row(world, statements, write):
+    migration, writer = Client(world, 1, "BEGIN", *statements), Client(world, 2, "BEGIN")
+    assert writer.send(OTHER_WRITE, write, "COMMIT") == WAITS
+    migration.do("COMMIT")
+    assert writer.outcome() == OK
+
+
+def test_backfill_waits_for_the_writers_of_its_source_before_it_shuts_out_any(world):
+    migration, writer = Client(world, 1, "BEGIN", ADD_COLUMN), Client(world, 2, "BEGIN", "UPDATE u SET v = 1")
+    assert migration.send("UPDATE t SET w = (SELECT sum(v) FROM u)", "COMMIT") == WAITS
+    writer.do(WRITE, "COMMIT")
+    assert migration.outcome() == OK
+
+
+def test_migration_in_the_mode_postgres15_locks_only_the_row_that_it_finds_by_key(world):
+    writer = Client(world, 2, POSTGRES_15)
+    migration = Client(world, 1, "BEGIN ISOLATION LEVEL READ COMMITTED")
+    migration.do(ADD_COLUMN, "UPDATE t SET w = 1 WHERE k = 3")
+    writer.do(WRITE, "BEGIN", OTHER_WRITE, "COMMIT")
     migration.do("COMMIT")
     assert migration.do("SELECT sum(v), sum(w) FROM t") == [(62, 1)]
 

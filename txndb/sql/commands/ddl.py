@@ -100,6 +100,7 @@ async def _ddl_in_block(
         assert catalog_use.base is not None and catalog_use.catalog is not None
         discarded = discarded_tables(before, outcome.catalog) if discards_rows else []
         locks = catalog_use.schema_locks()
+        locks.excludes_writers = session.context.info.postgres.migrations_exclude_writers
         keys = locks.missing_keys(catalog_use.base, catalog_use.catalog, [table.id for table in discarded])
         await locks.shut_out(keys, catalog_use.lock_wait_us)
         if discards_rows:
@@ -175,7 +176,11 @@ async def ddl_in(
         return c, outcome, fired
 
     c, outcome, fired = await run_in_turn(
-        session.transactions, block, run, always_queues=_creates_index(node)
+        session.transactions,
+        block,
+        run,
+        always_queues=_creates_index(node),
+        copies_rows=isinstance(node, ast.Refresh | ast.CreateTableAs),
     )
     if c.unfilled is not None:
         await template.copy_template(

@@ -10,7 +10,7 @@ Invariant: a statement reads rows and takes effect only with look-ups that are i
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
@@ -49,12 +49,15 @@ _QUEUED_KINDS: Final = (TableDesc, ViewDesc, SequenceDesc, FunctionDesc, TypeDes
 class DdlAttempt:
     """One try of a DDL statement or of LOCK TABLE. Unless it is tentative, its look-ups count at once."""
 
-    def __init__(self, block: Block, *, is_tentative: bool = False, is_ddl: bool = True) -> None:
+    def __init__(
+        self, block: Block, *, is_tentative: bool = False, is_ddl: bool = True, copies_rows: bool = False
+    ) -> None:
         self._use = use = block.catalog_use
         assert use.base is not None and use.catalog is not None and use.lease is not None
         self._lease = use.lease
         self.is_tentative = is_tentative
         self._is_ddl = is_ddl
+        self._copies_rows = copies_rows and use.lease.lookups is not None
         self.committed = use.base
         """The committed catalog in which the statement is bound."""
         self.first = use.catalog
@@ -104,11 +107,15 @@ class DdlAttempt:
         for descriptor in filter(None, map(self.committed.descriptors.get, changing_ids)):
             if not self._is_temporary(catalog, descriptor):
                 shared.append(descriptor)
-        await self.queue(self._locks_for(catalog, shared) if shared else self._locks_for_temporary(changed))
+        sources = self._sources_of(changed) if self._copies_rows or not shared else {}
+        await self.queue(
+            self._locks_for(catalog, shared, sources) if shared else self._locks_for_temporary(changed)
+        )
         lookups = self._all_lookups()
-        only_read = lookups
-        if self._is_ddl:
-            only_read = self._only_read = NO_KEYS if shared else self._only_read_by(changed)
+        self._only_read = lookups.intersection(
+            key for source in sources.values() for key in lookup_keys(source)
+        )
+        only_read = self._only_read if self._is_ddl else lookups
         if not (self._is_current() and self._use.may_keep(lookups - only_read, only_read)):
             raise StartAgainError
 
@@ -124,7 +131,9 @@ class DdlAttempt:
     def _is_temporary(self, catalog: Catalog, descriptor: Descriptor) -> bool:
         return bool(temporary_schema_of(catalog, descriptor) or temporary_schema_of(self.first, descriptor))
 
-    def _locks_for(self, catalog: Catalog, changed: list[Descriptor]) -> dict[bytes, Lock]:
+    def _locks_for(
+        self, catalog: Catalog, changed: list[Descriptor], sources: Container[int]
+    ) -> dict[bytes, Lock]:
         """Return exclusive locks for changed objects and new names, and shared ones for the objects that were read.
 
         Without the latter, the commits of two statements that each read what the other changes would deadlock. Of a
@@ -133,6 +142,8 @@ class DdlAttempt:
         locks: dict[bytes, Lock] = {}
         if self._lease.no_wound:
             for descriptor in self._found():
+                if descriptor.id in sources:
+                    continue
                 if isinstance(descriptor, _QUEUED_KINDS) and not temporary_schema_of(
                     self.committed, descriptor
                 ):
@@ -166,19 +177,22 @@ class DdlAttempt:
         entries = map(self.committed.entry, self._all_lookups())
         return [descriptor for entry in entries if isinstance(entry, tuple) for descriptor in entry]
 
-    def _only_read_by(self, temporary: list[Descriptor]) -> Keys:
-        """Return the look-ups of the relations from which temporary objects were filled, but on which they do not
-        depend. They count like those of any other statement, so that temporary tables cause no further waits.
+    def _sources_of(self, changed: list[Descriptor]) -> dict[int, Descriptor]:
+        """Return by id the relations from which objects were filled, but on which they do not newly depend.
+
+        Their look-ups count like those of a query, so that temporary tables and long copies cause no further waits.
         """
-        needed_ids = {object_id for descriptor in temporary for object_id in referenced_ids(descriptor)}
-        return self._all_lookups().intersection(
-            key
-            for descriptor in (self._found() if temporary else ())
+        needed_ids = {descriptor.id for descriptor in changed}
+        for descriptor in changed:
+            if not (self._copies_rows and descriptor.id in self.committed.descriptors):
+                needed_ids |= referenced_ids(descriptor)
+        return {
+            descriptor.id: descriptor
+            for descriptor in (self._found() if changed else ())
             if isinstance(descriptor, TableDesc | ViewDesc)
             and descriptor.id not in needed_ids
             and not temporary_schema_of(self.committed, descriptor)
-            for key in lookup_keys(descriptor)
-        )
+        }
 
     def _all_lookups(self) -> Keys:
         return frozenset(self._lookups | ((self._noted | self._lease.noted) - self._noted_before))
@@ -217,10 +231,12 @@ async def run_in_turn(
     *,
     always_queues: bool = False,
     is_ddl: bool = True,
+    copies_rows: bool = False,
 ) -> T:
     """Run `work`, which must end with `DdlAttempt.settle`, until it has settled.
 
-    A serializable transaction leaves its conflicts to wound-wait instead, unless its statement `always_queues`.
+    A serializable transaction leaves its conflicts to wound-wait instead, unless its statement `always_queues`. A
+    statement that `copies_rows` uses the tables that it only reads as a query does.
     """
     use = block.catalog_use
     await use.newest_catalog()
@@ -235,7 +251,7 @@ async def run_in_turn(
         has_waited = False
         may_give_way = True
         while True:
-            attempt = DdlAttempt(block, is_tentative=True, is_ddl=is_ddl)
+            attempt = DdlAttempt(block, is_tentative=True, is_ddl=is_ddl, copies_rows=copies_rows)
             try:
                 outcome = await work(attempt)
                 break

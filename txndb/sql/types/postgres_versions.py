@@ -96,6 +96,12 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """GRANT ALL includes MAINTAIN, and ACLs show it."""
     lock_privilege_covers_weaker_modes: bool = False
     """A privilege that allows one mode of LOCK TABLE also allows the weaker ones."""
+    migrations_exclude_writers: bool = False
+    """A transaction that has altered a table shuts out its writers before it locks any row, instead of only before it
+    scans that table."""
+    row_waits_are_quiet: bool = False
+    """A wait for a row between two transactions below SERIALIZABLE gets its notice after five seconds instead of one,
+    unless one of them has run DDL or the waiter has a `lock_timeout`."""
     has_catalog_of_18: bool = False
     """The system catalog has the columns, value formats, predefined roles, collations and extension versions of
     PostgreSQL 18, so dumps need pg_dump 18.

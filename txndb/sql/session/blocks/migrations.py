@@ -6,12 +6,17 @@ commits. A statement that copies or checks the table's rows in between must ther
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.plan.physical import Plan
+from txndb.sql.catalog.temporary import temporary_schema_of
+from txndb.sql.catalog.uses import is_harmless
+from txndb.sql.executor.executable import Executable
+from txndb.sql.plan.physical import InsertPlan, Plan
 from txndb.txn.api import Txn
 
 
@@ -43,6 +48,57 @@ def altered_tables_read(committed: Catalog, own: Catalog, plan: Plan) -> list[in
     """Return the ids of those of them that a plan itself reads. The plans of its functions count separately."""
     read_ids = plan.relations if plan.scanned_tables is None else plan.scanned_tables
     return sorted(altered_tables(committed, own).intersection(read_ids))
+
+
+def _tables_against_writers(committed: Catalog, own: Catalog) -> frozenset[int]:
+    """Return the ids of the permanent tables whose writers the transaction's commit will wait for, and of new tables
+    with a foreign key to one of them."""
+    cache_key = "tables against writers", committed.version
+    cached = own.derived.get(cache_key)
+    if isinstance(cached, frozenset):
+        return cached
+    table_ids: set[int] = set()
+    for before, after in own.changes_since(committed):
+        if not isinstance(after, TableDesc) or after.query is not None or is_harmless(before, after):
+            continue
+        known = {key.id for key in before.foreign_keys} if isinstance(before, TableDesc) else set()
+        ids = [after.id, *(key.table_id for key in after.foreign_keys if key.id not in known)]
+        if shared := _shared_tables(committed, ids):
+            table_ids |= shared | {after.id}
+    changed_ids = own.derived[cache_key] = frozenset(table_ids)
+    return changed_ids
+
+
+def _shared_tables(committed: Catalog, ids: Iterable[int]) -> set[int]:
+    tables = map(committed.descriptors.get, ids)
+    return {
+        table.id
+        for table in tables
+        if isinstance(table, TableDesc) and not temporary_schema_of(committed, table)
+    }
+
+
+def contested_tables(committed: Catalog, own: Catalog, executable: Executable) -> frozenset[int]:
+    """Return the ids of the tables whose writers a migration must shut out before it runs a plan (rule Y5).
+
+    A writer could otherwise wait for a row that the plan locks, while the commit waits for that writer. An INSERT into
+    an unchanged table, with which a tool records its migration, needs none.
+    """
+    plan = executable.plan
+    changed = _tables_against_writers(committed, own)
+    if not changed:
+        return changed
+    if plan.scanned_tables is None or altered_tables_read(committed, own, plan):
+        return changed.union(plan.scanned_tables or ())
+    may_meet_writer = executable.locked_references or changed.intersection(plan.relations)
+    is_plain_insert = (
+        isinstance(plan.root, InsertPlan) and plan.root.conflict is None and not plan.rechecks_rows
+    )
+    if plan.locks and (
+        may_meet_writer or (not is_plain_insert and _shared_tables(committed, plan.relations))
+    ):
+        return changed
+    return frozenset()
 
 
 def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:

@@ -20,7 +20,7 @@ from txndb.sql.catalog.store import descriptor_key
 from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.catalog.uses import NO_KEYS, Keys, keys_against_writers
 from txndb.sql.executor.executable import Executable
-from txndb.sql.session.blocks.migrations import altered_tables_read
+from txndb.sql.session.blocks.migrations import altered_tables_read, contested_tables
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Lock, Txn
 
@@ -37,6 +37,8 @@ class SchemaLocks:
         self._txn = txn
         self.keys = NO_KEYS
         """The keys of the metadata lock. They include those that it has given up waiting for."""
+        self.excludes_writers = False
+        """Whether its DDL ran with `PostgresVersion.migrations_exclude_writers`."""
         self._queued_references: frozenset[int] = frozenset()
         """The ids of the reference tables whose descriptors it has locked."""
         self._compared: tuple[Catalog, Catalog] | None = None
@@ -91,6 +93,9 @@ class SchemaLocks:
         """
         if self._services.kv.version_in_use < Since.METADATA_LOCKS:
             return None
+        contested = contested_tables(committed, own, executable) if self.excludes_writers else ()
+        if contested and (keys := self.missing_keys(committed, own, contested)):
+            return partial(self.shut_out, keys)
         if self._txn.no_wound and (table_ids := executable.locked_references - self._queued_references):
             return partial(self._queue_on_references, table_ids)
         altered = [] if executable.may_be_batched else altered_tables_read(committed, own, executable.plan)

@@ -178,13 +178,16 @@ class BackendStatus:
         block = self._open_block()
         if block is None or block.txn is None:
             return None
-        request_number = block.txn.waits.pending_request
-        is_committing_ddl = (
-            block.catalog_use.lease is not None and block.catalog_use.lease.changes is not None
-        )
-        if request_number or is_committing_ddl or block.txn.waits.requests_metadata_lock:
-            return PendingWait(began_us, block.txn.attempt_id, request_number)
-        return None
+        waits = block.txn.waits
+        lease = block.catalog_use.lease
+        if waits.requests_metadata_lock or (lease is not None and lease.changes is not None):
+            return PendingWait(began_us, block.txn.attempt_id, waits.pending_request)
+        if not waits.pending_request:
+            return None
+        is_migration = waits.changes_schema or (lease is not None and lease.runs_ddl)
+        is_quiet = self._context.info.postgres.row_waits_are_quiet and not self._context.timeouts.lock_us
+        is_expected = is_quiet and waits.no_wound and not is_migration
+        return PendingWait(began_us, block.txn.attempt_id, waits.pending_request, is_expected)
 
     def explain_wait(self, notice: Notice) -> None:
         """Tell the client why its statement waits: in a notice, or in the error of a lock timeout that is due soon."""

@@ -18,7 +18,7 @@ from txndb.sql.session.shared.registry import PendingWait, RegisteredSession, Se
 
 NOTICE_AFTER_US: Final = 1_000_000
 BUSY_NOTICE_AFTER_US: Final = 5_000_000
-"""A shorter wait for a busy transaction is ordinary, and needs no action."""
+"""A shorter wait is ordinary if it is for a busy transaction, or for a row for which PostgreSQL would wait too."""
 IDLE_US_MIN: Final = 500_000
 """A transaction that has paused for less than this is merely between two statements."""
 POLL_S: Final = 0.1
@@ -60,8 +60,11 @@ def _explain(stuck: Waits, survey: ClusterActivity, now_us: int) -> None:
     idle_blockers = _idle_blockers(survey, now_us)
     for session, wait in stuck.items():
         blocker = idle_blockers.get(session.process_id)
+        is_long = now_us - wait.statement_us >= BUSY_NOTICE_AFTER_US
+        if wait.is_expected and not is_long and blocker and blocker.no_wound and not blocker.changes_schema:
+            continue
         notice = None if blocker is None else _notice_about(blocker)
-        if notice is None and now_us - wait.statement_us >= BUSY_NOTICE_AFTER_US:
+        if notice is None and is_long:
             notice = _notice_for_migration(wait.attempt, survey)
         if notice is not None and session.unexplained_wait() == wait:
             session.explain_wait(notice)

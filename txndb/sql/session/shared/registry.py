@@ -33,6 +33,8 @@ class PendingWait(NamedTuple):
     statement_us: int
     attempt: bytes = b""
     request_number: int = 0
+    is_expected: bool = False
+    """Whether the client expects to wait for rows without being told, as in PostgreSQL."""
 
 
 class PatientWait(NamedTuple):
