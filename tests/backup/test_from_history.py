@@ -195,3 +195,22 @@ def test_backups_of_the_past_form_a_chain_in_the_order_of_their_times(one, tmp_p
             f"RESTORE TABLE t FROM '{tmp_path}' AS OF SYSTEM TIME %s WITH new_table_name = 't{k}'", time
         )
         assert rows(one, f"TABLE t{k}") == [(k,)]
+
+
+def test_an_owner_refills_with_rows_that_policies_hide_or_unvalidated_constraints_refuse(one):
+    one.execute(
+        "CREATE ROLE r; CREATE DOMAIN d AS int; CREATE TABLE t (k d PRIMARY KEY, n int, p int REFERENCES t);"
+        "INSERT INTO t VALUES (1); ALTER DOMAIN d ADD CHECK (VALUE > 1) NOT VALID;"
+        "ALTER TABLE t ADD CHECK (k > 1) NOT VALID, ADD NOT NULL n NOT VALID; ALTER TABLE t OWNER TO r;"
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"
+    )
+    one.execute("SET ROLE r; TRUNCATE t")
+    one.execute(undo(one, "t"))
+    assert rows(one, "TABLE t") == []
+    one.execute("RESET ROLE")
+    assert rows(one, "TABLE t") == [(1, None, None)]
+    assert [code(one, f"INSERT INTO t VALUES {row}") for row in ("(0, 0)", "(2)", "(2, 0, 9)")] == [
+        "23514",
+        "23502",
+        "23503",
+    ]

@@ -95,3 +95,14 @@ def test_jobs_get_no_new_options_while_an_older_release_may_adopt_them():
     world.at(1, *TABLE, "BACKUP INTO 'b'")
     assert code(world, "RESTORE TABLE t FROM 'b' WITH new_table_name = 'u'") == "0A000"
     assert code(world, "RESTORE FROM 'b' WITH cluster_configuration") == "55000"
+
+
+def test_a_privilege_that_is_revoked_during_a_transaction_closes_the_past():
+    world = leased(tables=("t", "u"))
+    world.at(1, "CREATE ROLE r", "GRANT ALL ON t, u TO r")
+    insert = f"INSERT INTO u SELECT * FROM t {now(world)} ON CONFLICT DO NOTHING"
+    writer = world.connect(2)
+    world.execute(writer, "SET ROLE r", "BEGIN ISOLATION LEVEL READ COMMITTED", insert)
+    world.at(1, "REVOKE SELECT ON t FROM r")
+    with pytest.raises(TxndbError, match="permission denied"):
+        world.execute(writer, insert)

@@ -56,8 +56,8 @@ def test_parameters_and_constants_take_the_types_of_their_places(one, then):
     assert rows(one, "SELECT string_agg(v, '' ORDER BY v) FROM w") == [("aabb",)]
 
 
-def test_the_time_of_a_query_may_be_a_timestamp_or_interval_parameter(one, then):
-    for time in (rows(one, "SELECT clock_timestamp()")[0][0], timedelta(microseconds=-1)):
+def test_the_time_of_a_query_may_be_a_parameter_of_any_suitable_type(one, then):
+    for time in (rows(one, "SELECT clock_timestamp()")[0][0], timedelta(microseconds=-1), "-1us"):
         assert one.execute("SELECT * FROM t AS OF SYSTEM TIME %s", (time,)).fetchall() == ROWS
 
 
@@ -87,6 +87,14 @@ def test_values_of_a_changed_type_are_refused(one):
     assert code(one, f"CREATE TABLE u AS SELECT c FROM t {then}") == "42804"
     one.execute(f"CREATE TABLE u AS SELECT e, c::text, d FROM t {then}")
     assert rows(one, "SELECT e::text, c, pg_typeof(d)::text FROM u") == [("y", "(1,b)", "integer")]
+
+
+def test_a_new_table_does_not_get_a_domain_whose_base_refuses_the_old_values(one):
+    one.execute("CREATE DOMAIN d AS int; CREATE DOMAIN e AS d; CREATE TABLE t AS SELECT 1::e k")
+    then = now(one)
+    one.execute("DELETE FROM t; ALTER DOMAIN d ADD CHECK (VALUE > 1)")
+    one.execute(f"CREATE TABLE u AS SELECT k FROM t {then}")
+    assert one.execute("UPDATE u SET k = 0").rowcount == 1
 
 
 def test_functions_read_the_past_and_their_locks_last_until_the_commit(one, then):

@@ -17,7 +17,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.backup.template import SnapshotKeeper
 from txndb.sql.binder.query.computed_rows import ComputedRows
 from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc, TableDesc, column_type
-from txndb.sql.catalog.past_types import keeps_its_values
+from txndb.sql.catalog.past_types import is_same_domain, keeps_its_values
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data.backfill import each_row
@@ -58,7 +58,7 @@ async def insert_old_rows(c: DdlContext, keeper: SnapshotKeeper, past: Catalog, 
             await keeper.keep_readable()
 
         await each_row(c, TableCodec(was), keep, keeper.view)
-        await _insert(c, c.current(was), columns, store)
+        await _insert(c, _for_old_rows(c, past, was), columns, store)
 
 
 async def validate_foreign_keys(c: DdlContext, table: TableDesc) -> None:
@@ -82,6 +82,19 @@ def _surviving_columns(c: DdlContext, past: Catalog, was: TableDesc) -> list[Col
     return columns
 
 
+def _for_old_rows(c: DdlContext, past: Catalog, was: TableDesc) -> TableDesc:
+    """Return the present table without what applies only to new rows, such as constraints that are NOT VALID."""
+    table = c.current(was)
+    old_domains = {(column.position, column.domain_id) for column in was.columns if column.domain_id}
+    for column in table.columns:
+        domain_id = column.domain_id
+        if (column.position, domain_id) in old_domains and is_same_domain(domain_id, past, c.catalog):
+            domain_id = 0
+        table = table.with_column(replace(column, domain_id=domain_id, not_null_constraint=None))
+    checks = tuple(check for check in table.checks if check.valid)
+    return replace(table, triggers=(), foreign_keys=(), row_security=False, checks=checks)
+
+
 async def _insert(c: DdlContext, table: TableDesc, columns: list[ColumnDesc], store: RowStore) -> None:
     output = tuple(OutputColumn(column.name, column_type(column)) for column in columns)
     rows = ComputedRows("past_rows", output, partial(store.batches, PAUSE_ROWS))
@@ -90,11 +103,8 @@ async def _insert(c: DdlContext, table: TableDesc, columns: list[ColumnDesc], st
     insert = ast.Insert(
         ast.Name((table.name,), oid=table.id), None, names, (0,) * len(names), query, overriding="SYSTEM"
     )
-    checks = tuple(check for check in table.checks if check.valid)
     x = c.x.with_params(())
-    x.catalog = c.catalog.with_changes(
-        [replace(table, triggers=(), foreign_keys=(), row_security=False, checks=checks)], ()
-    )
+    x.catalog = c.catalog.with_changes([table], ())
     with c.maintaining(table):
         st = c.statement(x.catalog)
         st.required_privileges.fill_target_id = table.id

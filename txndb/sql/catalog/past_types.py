@@ -16,6 +16,14 @@ def keeps_its_values(type_: SqlType, past: Catalog, today: Catalog) -> bool:
     )
 
 
+def is_same_domain(domain_id: int, past: Catalog, today: Catalog) -> bool:
+    """Whether a domain and those below it are unchanged, so that its earlier values need no check."""
+    was = past.by_id(domain_id)
+    if not isinstance(was, TypeDesc) or was != today.by_id(domain_id):
+        return False
+    return not was.domain_id or is_same_domain(was.domain_id, past, today)
+
+
 def _is_unchanged(oid: int, past: Catalog, today: Catalog) -> bool:
     if oid < USER_TYPES:
         return True

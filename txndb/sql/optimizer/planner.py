@@ -33,6 +33,7 @@ from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
 from txndb.sql.plan.logical import (
     Apply,
@@ -103,6 +104,8 @@ def plan_statement(
     check_unreferenced_ctes(QueryBinder(bind_context))
     bind_context.plan_modifying_cte = None  # This breaks a reference cycle.
     _refuse_nested_as_of(bind_context, bound)
+    if bound.as_of is not None and bind_context.all_typed:
+        _type_time_parameters(bind_context.param_types, bound.as_of)
     if to_run:
         bind_context.required_privileges.check_all()
     changes = [(change.number, cast(Rewritten, change.plan)) for change in bind_context.changes]
@@ -240,6 +243,14 @@ def _refuse_nested_as_of(bind_context: BindContext, bound: Rewritten) -> None:
                 hint="Outside functions, it may also be on the query of INSERT or CREATE TABLE AS.",
                 position=as_of.pos,
             )
+
+
+def _type_time_parameters(param_types: list[SqlType | None], as_of: ast.Expr) -> None:
+    """Make the undeclared parameters of AS OF SYSTEM TIME text. Nothing else binds that expression."""
+    for param in nodes_in(as_of):
+        if isinstance(param, ast.Param):
+            param_types += [None] * (param.index - len(param_types))
+            param_types[param.index - 1] = param_types[param.index - 1] or TEXT
 
 
 def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:

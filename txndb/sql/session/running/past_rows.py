@@ -29,7 +29,7 @@ from txndb.sql.binder.query.computed_rows import ComputedRows
 from txndb.sql.binder.scalar.expressions import target_places
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
-from txndb.sql.catalog.past_types import keeps_its_values
+from txndb.sql.catalog.past_types import is_same_domain, keeps_its_values
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.executable import Executable
@@ -224,7 +224,7 @@ def _as_today(plan: Plan, past: Catalog, today: Catalog) -> tuple[OutputColumn, 
                 f'the type or collation of column "{column.name}" has been changed or dropped since that time',
                 hint='Select the column as text, with COLLATE "default", or use RESTORE TABLE.',
             )
-        has_domain = column.domain_id and past.by_id(column.domain_id) == today.by_id(column.domain_id)
+        has_domain = column.domain_id and is_same_domain(column.domain_id, past, today)
         columns.append(
             OutputColumn(column.name, column.type, domain_id=column.domain_id if has_domain else 0)
         )

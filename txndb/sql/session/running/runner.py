@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.errors import FeatureNotSupportedError, SessionTimeoutError, SqlError
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.ids import Timestamp
@@ -117,6 +117,8 @@ class QueryRunner:
                 or await self._planner.planned(source, block)
             )
         except (SqlError, FeatureNotSupportedError) as error:
+            if isinstance(error, SessionTimeoutError) or error.code == SqlState.DEADLOCK_DETECTED:
+                raise
             # The planner refuses such an INSERT, so no shortcut ever finds a cached plan for it.
             if catalog_use.catalog is not None and historical_query(self._planner.node(source)):
                 return await self._insert_from_past(source, params, destination, block, owns_block=owns_block)
