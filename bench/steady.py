@@ -1,43 +1,52 @@
-"""Checks that a node does not slow down or grow under a steady load: `python bench/steady.py [--minutes N]`.
+"""Checks that nodes do not slow down or grow under a steady load: `python bench/steady.py [--nodes 3] [--minutes N]`.
 
-One node, which keeps old versions for a minute, runs a job queue and transfers between accounts at a fixed rate. The
-amount of live data stays the same. For each interval, the benchmark reports the latencies, the node's processor time
-and memory, and the mean sizes of its directories. It fails if a job is lost or the sum of the balances changes.
+The nodes keep old versions for a minute, and run a job queue and transfers between accounts at a fixed rate. Beside
+these, clients reconnect, use temporary tables, replace partitions and take backups, and the last of several nodes
+restarts. The amount of live data stays the same, and nothing is retried.
+
+For each interval, the benchmark reports the latencies, and the resources of the nodes that never restart. It ends with
+their growth from the second to the last quarter. It fails if a job is lost or the sum of the balances changes.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from random import Random
 from statistics import mean, median, quantiles
+from tempfile import TemporaryDirectory
+from threading import Event
 
 import psycopg
 from psycopg.rows import TupleRow
-from support.clusters import temporary_cluster
+from support.clusters import pids_of, temporary_cluster
 from support.processor import processor_ms
 
 from txndb.host.platform import resident_bytes_of
-from txndb.tools.localcluster import LocalNode
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 ACCOUNTS = 10_000
 WAITING_JOBS = 200
 PAYLOAD_BYTES = 400
 MB = 1024 * 1024
+KEPT_PARTITIONS = 5
 TABLES = f"""
     CREATE TABLE accounts (id int PRIMARY KEY, balance int, changed int);
     CREATE INDEX ON accounts (changed);
     CREATE TABLE jobs (id int PRIMARY KEY, run_at int, payload bytea);
     CREATE INDEX ON jobs (run_at);
+    CREATE TABLE events (period int, id bigserial, PRIMARY KEY (period, id)) PARTITION BY LIST (period);
     INSERT INTO accounts SELECT g, 0, 0 FROM generate_series(1, {ACCOUNTS}) g;
     INSERT INTO jobs SELECT g, g, '' FROM generate_series(1, {WAITING_JOBS}) g;
 """
-HEADER = (
-    "| Minute | Job, median ms | Job, p99 ms | Transfer, median ms | Transfer, p99 ms "
-    "| Processor, ms a round | Memory, MB | Engine, MB | Raft log, MB |"
-)
+LATENCIES = ("Job, median ms", "Job, p99 ms", "Transfer, median ms", "Transfer, p99 ms")
+COSTS = ("Processor, ms a round", "Processor, relative to the client")
+"""The client's work does not change, so the second figure leaves out most changes in the speed of the machine."""
+SIZES = ("Memory, MB", "Engine, MB", "Raft log, MB", "Disk, MB", "File descriptors")
 
 
 class Workload:
@@ -85,6 +94,40 @@ class Workload:
             raise SystemExit(f"The sum of the balances and the number of jobs are {totals}.")
 
 
+class Chores:
+    """The rarer work of applications and operators, which runs in a thread of its own."""
+
+    def __init__(self, cluster: LocalCluster, url: str, backups: str, restart_every_s: int) -> None:
+        self.stopping = Event()
+        self._cluster = cluster
+        self._url = url
+        self._backups = backups
+        self._restart_every_s = restart_every_s
+
+    def run(self) -> None:
+        began_s = time.monotonic()
+        second = 0
+        while not self.stopping.wait(began_s + second - time.monotonic()):
+            with psycopg.connect(self._url, autocommit=True) as connection:
+                connection.execute("CREATE TEMP TABLE work (id serial PRIMARY KEY, v int CHECK (v >= 0))")
+                connection.execute("INSERT INTO work (v) VALUES (%s)", (second,))
+                if second % 10 == 0:
+                    self._replace_partition(connection, second // 10)
+                if second % 60 == 0:
+                    target = "INTO LATEST IN" if second % 180 else "INTO"
+                    connection.execute(f"BACKUP {target} '{self._backups}'")
+            second += 1
+            if len(self._cluster.nodes) > 1 and second % self._restart_every_s == self._restart_every_s // 3:
+                self._cluster.nodes[-1].stop()
+                self._cluster.restart(self._cluster.nodes[-1])
+
+    def _replace_partition(self, connection: psycopg.Connection[TupleRow], period: int) -> None:
+        connection.execute(f"CREATE TABLE events_{period} PARTITION OF events FOR VALUES IN ({period})")
+        connection.execute("INSERT INTO events SELECT %s FROM generate_series(1, 100)", (period,))
+        if period >= KEPT_PARTITIONS:
+            connection.execute(f"DROP TABLE events_{period - KEPT_PARTITIONS}")
+
+
 def directory_bytes(directory: Path) -> int:
     size = 0
     for path in directory.rglob("*"):
@@ -93,42 +136,81 @@ def directory_bytes(directory: Path) -> int:
     return size
 
 
-def run_interval(node: LocalNode, workload: Workload, seconds: int, rate: int) -> str:
-    """Run the workload for one interval, and return the cells of its table row."""
+def sizes_of(node: LocalNode) -> tuple[float, ...]:
+    engine, log = (directory_bytes(node.directory / "data" / name) / MB for name in ("engine", "log"))
+    descriptors = len(os.listdir(f"/proc/{node.info.pid}/fd"))
+    return resident_bytes_of(node.info.pid) / MB, engine, log, engine + log, descriptors
+
+
+def run_interval(nodes: list[LocalNode], workload: Workload, seconds: int, rate: int) -> list[float]:
+    """Run the workload for one interval, and return the figures of its table row. Sizes are the means for a node."""
     began_s = time.monotonic()
-    began_ms = processor_ms([node.info.pid])
+    began_ms = processor_ms(pids_of(nodes))
+    client_s = 0.0
     rounds = []
     sizes = []
     while (elapsed_s := time.monotonic() - began_s) < seconds:
         time.sleep(max(0, len(rounds) / rate - elapsed_s))
+        round_began_s = time.thread_time()
         rounds.append(workload.run_round())
-        if len(sizes) < elapsed_s:
-            sizes.append([directory_bytes(node.directory / "data" / name) for name in ("engine", "log")])
-    cells = [f"{median(ms):.1f} | {quantiles(ms, n=100)[-1]:.1f}" for ms in zip(*rounds, strict=True)]
-    cells.append(f"{(processor_ms([node.info.pid]) - began_ms) / len(rounds):.1f}")
-    cells.append(f"{resident_bytes_of(node.info.pid) / MB:.0f}")
-    cells += [f"{mean(samples) / MB:.0f}" for samples in zip(*sizes, strict=True)]
+        client_s += time.thread_time() - round_began_s
+        if len(sizes) < elapsed_s * len(nodes):
+            sizes += map(sizes_of, nodes)
+    used_ms = processor_ms(pids_of(nodes)) - began_ms
     workload.check()
-    return " | ".join(cells)
+    figures = [
+        figure for ms in zip(*rounds, strict=True) for figure in (median(ms), quantiles(ms, n=100)[-1])
+    ]
+    return [*figures, used_ms / len(rounds), used_ms / client_s / 1000, *map(mean, zip(*sizes, strict=True))]
+
+
+def print_row(*cells: object) -> None:
+    print("|", " | ".join(map(str, cells)), "|", flush=True)
+
+
+def print_growth(rows: list[list[float]]) -> None:
+    if quarter := len(rows) // 4:
+        ratios = [
+            mean(column[-quarter:]) / mean(column[quarter : 2 * quarter])
+            for column in zip(*rows, strict=True)
+        ]
+        print_row("Growth", *(f"{ratio - 1:+.0%}" for ratio in ratios))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)
     parser.add_argument("--minutes", type=int, default=30)
-    parser.add_argument("--interval", type=int, default=3, help="the minutes for each line of the report")
+    parser.add_argument(
+        "--interval", type=int, default=3, help="the minutes for each line and for each restart"
+    )
     parser.add_argument(
         "--rate", type=int, default=50, help="the rounds a second, each of three transactions"
     )
     options = parser.parse_args()
-    print(HEADER, "|---" * 9 + "|", sep="\n")
+    titles = ("Minute", *LATENCIES, *COSTS, *SIZES)
+    print_row(*titles)
+    print_row(*["---"] * len(titles))
+    limits = ["--limit", "versions=60s", "--memory", "512MB", "--set", "txndb.compatibility=postgres18"]
     with (
-        temporary_cluster(1, ["--limit", "versions=60s", "--memory", "512MB"]) as cluster,
+        TemporaryDirectory() as backups,
+        temporary_cluster(options.nodes, limits) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection,
+        ThreadPoolExecutor(1) as pool,
     ):
+        lasting = cluster.nodes[:2]
         workload = Workload(connection)
-        for minute in range(options.interval, options.minutes + 1, options.interval):
-            cells = run_interval(cluster.nodes[0], workload, 60 * options.interval, options.rate)
-            print(f"| {minute} | {cells} |", flush=True)
+        chores = Chores(cluster, lasting[-1].url, backups, 60 * options.interval)
+        running = pool.submit(chores.run)
+        rows = []
+        try:
+            while len(rows) < options.minutes // options.interval and not running.done():
+                rows.append(run_interval(lasting, workload, 60 * options.interval, options.rate))
+                print_row(len(rows) * options.interval, *(f"{figure:.1f}" for figure in rows[-1]))
+        finally:
+            chores.stopping.set()
+        running.result()
+        print_growth(rows)
 
 
 if __name__ == "__main__":
