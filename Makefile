@@ -81,6 +81,7 @@ test-live: $(STAMP)
 release-check: $(STAMP)
 	$(PYTEST) -m 'breadth and not fuzz' $(PYTEST_ARGS)
 	$(PYTEST) -m 'recorded and not live_postgres' --postgres=check $(PYTEST_ARGS)
+	$(PYTEST) --aged tests/sql -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
 	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
 	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
 

@@ -186,3 +186,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Subscription {{ $labels.subscription }} has skipped changes of rows that are missing here"
+      - alert: TxndbLifetimeSupplyHalfUsed
+        expr: txndb_lifetime_used_ratio > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has used half of the supply {{ $labels.supply }}; see the manual's limits"

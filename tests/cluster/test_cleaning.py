@@ -4,6 +4,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster import sqlnode
 from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.encoding.keys import SEQUENCES, prefix_end
 from txndb.sql.catalog.store import garbage_span
 from txndb.sql.ddl.index_data import garbage
 from txndb.txn.run import run
@@ -13,8 +14,12 @@ REQUEST = (WORK, "INSERT INTO work (b, c) VALUES (1, 1)", "DROP TABLE work")
 
 
 def backlog(world):
+    return row_count(world, garbage_span())
+
+
+def row_count(world, span):
     async def count():
-        return sum([len(page) async for page in world.node(1).snapshot().scan(*garbage_span())])
+        return sum([len(page) async for page in world.node(1).snapshot().scan(*span)])
 
     return world.run(count())
 
@@ -93,3 +98,29 @@ def test_currval_survives_a_drop_that_is_rolled_back_to_a_savepoint():
     for number in range(40):
         world.execute(session, f"CREATE SEQUENCE s{number}", f"SELECT nextval('s{number}')")
     assert world.execute(session, "ROLLBACK TO p", "SELECT currval('s')") == [(1,)]
+
+
+def test_counters_of_rolled_back_sequences_are_deleted_and_all_others_stay():
+    world = LeaseWorld()
+    session, migration = world.connect(1), world.connect(1)
+    world.execute(migration, "BEGIN", "CREATE SEQUENCE open", "SELECT setval('open', 40)")
+    world.execute(session, "BEGIN", "CREATE SEQUENCE kept", "ALTER SEQUENCE kept RESTART 20", "SAVEPOINT p")
+    world.execute(session, "ALTER SEQUENCE kept RESTART 30", "ROLLBACK TO p", "COMMIT")
+    world.execute(session, "BEGIN", *REQUEST[:2], "ROLLBACK")
+    world.wait(12)
+    world.execute(migration, "COMMIT")
+    world.wait(12)
+    assert row_count(world, (SEQUENCES, prefix_end(SEQUENCES))) == 2
+    assert world.at(2, "SELECT nextval('kept'), nextval('open')") == [(20, 41)]
+
+
+def test_node_forgets_a_dropped_database_but_still_counts_its_commits():
+    world = LeaseWorld()
+    services = world.node(1).sql.services
+    ((oid,),) = world.at(1, "CREATE DATABASE gone", "SELECT oid FROM pg_database WHERE datname = 'gone'")
+    world.execute(world.connect(1, "gone"), "CREATE TABLE t ()")
+    world.at(1, "DROP DATABASE gone", "SELECT")
+    commits = services.statements.metrics()["txndb_transaction_commits_total"]
+    world.wait(12)
+    assert oid not in {*services.swept, *services.has_unique_oids, *services.statements.transactions}
+    assert services.statements.metrics()["txndb_transaction_commits_total"] == commits

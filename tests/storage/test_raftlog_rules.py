@@ -7,9 +7,11 @@ detectable failure.
 from __future__ import annotations
 
 import contextlib
+import sys
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.storage.log_model import TINY, Driver, entry, run_until_crash
 from tests.support.storage.raft_log import append, flush, new_disk, open_log
@@ -507,3 +509,28 @@ def test_p7_log_creation_can_be_retried_after_a_crash() -> None:
             flush(log)
             disk.crash()
             assert open_log(disk, store_id=b"another store id").replica(1, 1).last_index() == 2
+
+
+def test_replica_ids_of_56_bits_survive_a_restart() -> None:
+    disk = new_disk()
+    log = open_log(disk, create=True)
+    range_id, replica_id = 2**40 - 1, 2**56 - 1
+    log.add_tombstone(range_id, 2**32 + 7)
+    replica = log.replica(range_id, replica_id)
+    replica.append([entry(1, 1, 1)])
+    replica.set_hard_state(1, replica_id, 1)
+    flush(log)
+    disk.crash()
+    log = open_log(disk)
+    assert (log.replicas(), log.tombstones()) == ([(range_id, replica_id)], {range_id: 2**32 + 7})
+    replica = log.replica(range_id, replica_id)
+    assert (replica.last_index(), replica.hard_state()) == (1, (1, replica_id, 1))
+
+
+def test_cache_counts_the_objects_that_hold_its_small_entries() -> None:
+    log = open_log(new_disk(), create=True)
+    for index in range(1, 11):
+        log.replica(1, 1).append([replace(entry(1, index, 1), data=b"x")])
+        flush(log)
+    held = [*log._cached, *log.replica(1, 1)._cache]
+    assert 0 < sum(map(sys.getsizeof, held)) <= TINY.cache_bytes_max

@@ -6,6 +6,7 @@ first such read of a quiescent range goes to its leaseholder and wakes it, and l
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
@@ -36,7 +37,7 @@ class FollowerReads:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._reminded_us: dict[RangeId, int] = {}
+        self._reminded_us: OrderedDict[RangeId, int] = OrderedDict()
         self.served_count = 0
 
     async def send(
@@ -111,6 +112,8 @@ class FollowerReads:
         now_us = self._node.env.time.monotonic_us()
         due = now_us - self._reminded_us.get(descriptor.range_id, -REMIND_US) >= REMIND_US
         if due and len(descriptor.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
+            while self._reminded_us and now_us - next(iter(self._reminded_us.values())) >= REMIND_US:
+                self._reminded_us.popitem(last=False)
             self._reminded_us[descriptor.range_id] = now_us
             node.spawn(self._ask_to_close(descriptor.start), "closing")
 

@@ -16,6 +16,7 @@ from typing import Final
 from txndb.cluster import loop_watch, readiness
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
+from txndb.cluster.lifetime import lifetime_metrics
 from txndb.cluster.machines import count_machines
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import decommissioned
@@ -343,4 +344,5 @@ class Health:
             "txndb_event_loop_lag_seconds": node.loop_watch.lag_us / 1e6,
             "txndb_elections_won_total": node.store.flush_loop.elections_won,
             "txndb_leases_lost_total": node.store.resources.leases_lost,
+            **lifetime_metrics(node),
         }

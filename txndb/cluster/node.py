@@ -342,11 +342,12 @@ class Node:
             promised_version=binary_version,
             version=binary_version,
         )
-        replica = make_replica_id(NodeId(1), 1)
+        sequence = self.options.first_counters.replica_sequence
+        replica = make_replica_id(NodeId(1), sequence)
         initial_data = WriteBatch()
         bootstrap_batch(
             initial_data,
-            RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, 2),
+            RangeDescriptor(RangeId(1), KEY_MIN, KEY_MAX, (replica,), 1, sequence + 1),
             replica,
             Timestamp(0),
             FIRST_EPOCHS if binary_version >= Since.LOCK_RECLAIM else NO_EPOCHS,

@@ -28,6 +28,7 @@ from txndb.resources.limits import (
     OUTCOME_TTL_US,
     NodeLimits,
 )
+from txndb.sql.catalog.descriptors import FIRST_USER_ID
 
 
 class RaftOptions(msgspec.Struct, frozen=True):
@@ -61,6 +62,17 @@ class RaftOptions(msgspec.Struct, frozen=True):
         return self.log_bytes_max // 8
 
 
+class FirstCounters(msgspec.Struct, frozen=True):
+    """The values at which a new cluster's counters begin. They are raised only to imitate an old cluster."""
+
+    object_id: int = FIRST_USER_ID
+    catalog_version: int = 1
+    rowid: int = 1
+    replica_sequence: int = 1
+    range_id: int = 2
+    session: int = 1
+
+
 class NodeOptions(msgspec.Struct, frozen=True):
     """A node's settings. `error_bound_us` is the clock error bound of a new cluster, and the lowest it falls to."""
 
@@ -88,3 +100,4 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """The hosts and ports to which subscriptions may connect. None allows all."""
     connection_wait_us: int = 0
     """How long the node's process waits for its clients when it stops. Decommissioning allows for this (rule Y9)."""
+    first_counters: FirstCounters = FirstCounters()

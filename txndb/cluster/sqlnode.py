@@ -51,7 +51,7 @@ from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.index_data.garbage import RETIRED_BYTES_MIN, collect_garbage, count_garbage
 from txndb.sql.ddl.objects.database_versions import default_versions
 from txndb.sql.executor.scans import scan_spec
-from txndb.sql.executor.sequences.sweeper import BlockSweeper
+from txndb.sql.executor.sequences.sweeper import SWEEP_EVERY_US, BlockSweeper
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.replication.functions import SlotFunctions
 from txndb.sql.replication.slots import read_slot_protections
@@ -115,6 +115,8 @@ class SqlNode:
             compile_program=self.compile_program,
             monotonic_us=time.monotonic_us,
         )
+        self.services.last_session = node.options.first_counters.session - 1
+        self._sweep_due_us = 0
         self.creator_mode = ""
         """The compatibility mode in which a new cluster's databases are created, if it is not the node's own."""
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
@@ -192,7 +194,11 @@ class SqlNode:
                 postgres = POSTGRES_VERSIONS.get(
                     mode.lower(), POSTGRES_15
                 )  # The login refuses an unknown mode.
-                for key, value in bootstrap_rows(default_versions(postgres, self._node.version_in_use)):
+                versions = default_versions(postgres, self._node.version_in_use)
+                first = self._node.options.first_counters
+                for key, value in bootstrap_rows(
+                    versions, first.catalog_version, first.object_id, first.rowid
+                ):
                     txn.put(key, value)
                 await txn.commit()
 
@@ -371,6 +377,20 @@ class SqlNode:
     def _open_transactions(self) -> set[bytes]:
         return {session.attempt for session in self.services.sessions.states() if session.attempt}
 
+    def _sweep(self) -> None:
+        """Remove what dropped databases and rolled-back sequences have left."""
+        now_us = self._node.env.time.monotonic_us()
+        catalog = self.leases.current_catalog()
+        if catalog is not None and now_us >= self._sweep_due_us:
+            self._sweep_due_us = now_us + SWEEP_EVERY_US
+            self.services.forget_dropped_databases(catalog)
+            if self.services.orphaned_counters.candidates:
+                self._node.spawn(self._delete_orphaned_counters(), "orphaned counters")
+
+    async def _delete_orphaned_counters(self) -> None:
+        with best_effort():  # The next sweep tries again.
+            await self.services.orphaned_counters.delete()
+
     def on_time(self) -> None:
         """Run the SQL layer's periodic work. Called about once a second."""
         self.leases.on_time()
@@ -385,6 +405,7 @@ class SqlNode:
         self.sequence_peers.on_time()
         self._block_sweeper.on_time(self.leases.current_catalog())
         self.services.ordered_sequences.on_time()
+        self._sweep()
         if self._started:
             self.statistics.on_time()
             self.columnar.on_time()

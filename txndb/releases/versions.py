@@ -232,3 +232,5 @@ class Since:
     """Oids are stored apart from storage ids, and the id counter wraps around (rule D13)."""
     RESTORED_CONFIGURATION: Final = 19
     """A cluster's backup has its zones, settings and schedules. A restore job may apply them, or rename a table."""
+    LONG_REPLICA_IDS: Final = 19
+    """A replica's id may have more than 32 bits, so that a range can have more than 4,095 replicas in its life."""

@@ -65,6 +65,7 @@ BY_SUBJECT: Final = {
         "txndb_leases": "Ranges of which this node is the leaseholder.",
         "txndb_elections_won_total": "Raft elections won, including those after splits and lease transfers.",
         "txndb_leases_lost_total": "Leases lost other than by a transfer.",
+        "txndb_lifetime_used_ratio": "The used share of each finite `supply`, such as the ids of replicas.",
         "txndb_raft_log_flushes_total": "Writes and syncs of the Raft log.",
         "txndb_raft_entries_applied_total": "Raft log entries applied.",
         "txndb_replica_changes_total": "Replica changes that this node has led.",

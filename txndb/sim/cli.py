@@ -84,6 +84,11 @@ periods_option = click.option(
 )
 @periods_option
 @click.option(
+    "--aged/--young",
+    default=None,
+    help="Begin with counters near their limits, in all runs or none. By default the seed chooses.",
+)
+@click.option(
     "--canary",
     multiple=True,
     metavar="RULE",
@@ -133,6 +138,7 @@ def command(
     parts: str,
     operations: int = 0,
     real_periods: bool | None = None,
+    aged: bool | None = None,
 ) -> None:
     """Run the whole cluster in one process under virtual time and injected faults; any run repeats from its seed."""
     request = Request(
@@ -145,12 +151,15 @@ def command(
         colocates=colocate,
         operations=operations,
         real_periods=real_periods,
+        is_aged=aged,
     )
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:
         raise click.UsageError("--trace FILE records a single run: give --seed or --replay.")
-    if replay and (operations or real_periods is not None):
-        raise click.UsageError("A replay file has its own operations and periods: edit the file instead.")
+    if replay and (operations or real_periods is not None or aged is not None):
+        raise click.UsageError(
+            "A replay file has its own age, operations and periods: edit the file instead."
+        )
     show = ResultPrinter(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
         failed = _replay(replay, page, show, debug)

@@ -251,6 +251,7 @@ REGION_FAULT_WEIGHT: Final = 3
 FAULT_INTERVALS_US: Final = (2_500_000, 5_000_000, 8_000_000)
 CALM_EVENTS_PER_S: Final = 20_000
 """With so many for each second of faults, the calm intervals take about two thirds of a run's processor time."""
+AGED_SHARE: Final = 0.2
 WIRE_SHARE: Final = 0.85
 POSTGRES_18_SHARE: Final = 0.25
 REAL_PERIODS_SHARE: Final = 0.04
@@ -355,6 +356,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """The patches of `txndb.sim.smallscale` to apply, or None for those that the seed selects."""
     lasting: str | None = None
     """The lasting fault with which the run ends, "" for none, or None to draw it."""
+    is_aged: bool = False
+    """Whether a cluster of the newest version begins with its counters near their limits."""
 
     @property
     def has_faults(self) -> bool:
@@ -381,13 +384,14 @@ def draw_options(
     colocates: bool = False,
     operations: int = 0,
     real_periods: bool | None = None,
+    is_aged: bool | None = None,
 ) -> WorldOptions:
     """Return the options of a run, chosen at random from `seed`.
 
     An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
     means that the run uses the real SQL database, `rare` allows `RARE_FAULTS`, and `colocates` forces `COLOCATE` and
-    `REFERENCE`. `real_periods` is drawn if it is None. Optional features use separate random generators, so that adding
-    one does not change the other options of a seed.
+    `REFERENCE`. `real_periods` and `is_aged` are drawn if they are None. Optional features use separate random
+    generators, so that adding one does not change the other options of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -437,6 +441,7 @@ def draw_options(
         fault_interval_us=derive(seed, "options/calm").choice(FAULT_INTERVALS_US),
         calm_events=round(seconds * CALM_EVENTS_PER_S) if sql and allowed else 0,
         wire_share=WIRE_SHARE if sql else 0.0,
+        is_aged=derive(seed, "options/age").random() < AGED_SHARE if is_aged is None else is_aged,
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     options = _with_later_actions(options) if sql and DATABASE in allowed else options

@@ -46,6 +46,7 @@ class Request(msgspec.Struct, frozen=True):
     colocates: bool = False
     operations: int = 0
     real_periods: bool | None = None
+    is_aged: bool | None = None
 
     def options(self, seed: int) -> WorldOptions:
         return draw_options(
@@ -59,6 +60,7 @@ class Request(msgspec.Struct, frozen=True):
             colocates=self.colocates,
             operations=self.operations,
             real_periods=self.real_periods,
+            is_aged=self.is_aged,
         )
 
     def replay_line(self, seed: int) -> str:
@@ -74,6 +76,8 @@ class Request(msgspec.Struct, frozen=True):
             line += f" --operations {self.operations}"
         if self.real_periods is not None:
             line += " --real-periods" if self.real_periods else " --short-periods"
+        if self.is_aged is not None:
+            line += " --aged" if self.is_aged else " --young"
         for canary in self.canaries:
             line += f" --canary {canary}"
         if self.parts != NODE_PARTS:

@@ -210,6 +210,7 @@ class World:
             page_rows=options.page_rows,
             backup_file_bytes=512 if JOB in options.database_kinds else 65_536,
             raft=options.raft,
+            is_aged=options.is_aged,
             # The application's statements wait for longer than other runs keep old versions.
             real_periods=options.real_periods or options.workload == APPLICATION,
             policy=Policy(settings=options.settings),

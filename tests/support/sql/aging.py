@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
-from txndb.cluster.sqlnode import SqlNode
-from txndb.releases.versions import Since
+from txndb.cluster.node import Node
+from txndb.sim.aging import first_counters
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
-from txndb.sql.catalog.oids import EPOCH_IDS, OID_END
 from txndb.sql.catalog.store import NEXT_ID_KEY, take_block
 
 
@@ -22,14 +22,13 @@ async def advance_ids(kv, next_id):
 
 @pytest.fixture(autouse=True, scope="session")
 def aged_clusters(request):
-    write_first_rows = SqlNode._write_first_rows
+    initialize = Node.__init__
 
-    async def write_and_age(self):
-        await write_first_rows(self)
-        if self.services.kv.version_in_use >= Since.STABLE_OIDS:
-            await advance_ids(self.services.kv, 600 * EPOCH_IDS + OID_END - 20)
+    def initialize_aged(self, env, options):
+        counters = first_counters(options.binary_version, is_aged=True)
+        initialize(self, env, replace(options, first_counters=counters))
 
     with pytest.MonkeyPatch.context() as patch:
         if request.config.getoption("--aged"):
-            patch.setattr(SqlNode, "_write_first_rows", write_and_age)
+            patch.setattr(Node, "__init__", initialize_aged)
         yield

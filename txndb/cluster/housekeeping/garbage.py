@@ -104,6 +104,9 @@ class GarbageCollector:
         """Run one round over all ranges that this node leads, unless a round is running."""
         if self._running:
             return
+        for by_range in (self._collected, self._walk_thresholds, self._outcomes_collected):
+            for range_id in by_range.keys() - self._node.store.slots.keys():
+                del by_range[range_id]
         self._running = True
         try:
             await self._protect_snapshots()

@@ -205,7 +205,8 @@ class SplitQueue:
             max(descriptor.range_id, descriptor.merged_id_max)
             for descriptor in self._node.sender.cache.descriptors()
         )
-        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known_ids, default=1) + 1))
+        lowest = max(max(known_ids, default=0) + 1, self._node.options.first_counters.range_id)
+        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, lowest))
 
 
 def _mixes_system_data_and_tables(state: RangeState) -> bool:

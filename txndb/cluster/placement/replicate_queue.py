@@ -35,7 +35,7 @@ from txndb.cluster.wire.messages import Descriptors, Member
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.raft.types import NEVER_US, Config
-from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of
+from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of, sequence_max
 from txndb.ranges.replica import Replica
 from txndb.releases.versions import Since
 
@@ -47,6 +47,8 @@ BALANCE_EVERY_US: Final = 900_000
 """The pause between changes for balance, so that the reports reflect one before the next is chosen."""
 SETTLING_US_PER_SQUARED_ID: Final = 20_000
 """A range that has used n replica ids waits n² times this before it moves for load, so that its ids last for years."""
+SETTLING_IDS_MAX: Final = 100
+"""Once ids are plentiful, that wait stops growing here, so that an old range still follows the load."""
 SETTLING_COPIES: Final = 10
 """It also waits this many times as long as a copy of it takes."""
 SEQUENCES_SPARED: Final = 1_000
@@ -117,7 +119,9 @@ class ReplicateQueue:
                 continue
             nodes = descriptor.nodes()
             range_bytes = _rounded_size(replica)
-            ids_are_short = SEQUENCE_MAX - descriptor.next_sequence < SEQUENCES_SPARED
+            ids_are_short = (
+                sequence_max(self._node.version_in_use) - descriptor.next_sequence < SEQUENCES_SPARED
+            )
             load = load_of(replica, levels, now_us)
             situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes, ids_are_short, load)
             if situation not in choices:
@@ -165,10 +169,13 @@ class ReplicateQueue:
                 True  # The change that is being checked once more has used an id, which must not call it off.
             )
         copy_us = holder.state.size_bytes * 1_000_000 // self._node.policy.settings.snapshot_rate
+        used_ids = holder.state.descriptor.next_sequence
+        if self._node.version_in_use >= Since.LONG_REPLICA_IDS:
+            used_ids = min(used_ids, SETTLING_IDS_MAX)
         wait_us = max(
             SETTLED_US,
             SETTLING_COPIES * copy_us,
-            SETTLING_US_PER_SQUARED_ID * holder.state.descriptor.next_sequence**2,
+            SETTLING_US_PER_SQUARED_ID * used_ids**2,
         )
         since_us = max(holder.meter.since_us, self._changed_us.get(replica.range_id, 0))
         return self._node.env.time.monotonic_us() - since_us > wait_us
@@ -185,7 +192,7 @@ class ReplicateQueue:
         holder = replica.leaseholder
         if holder is None or not replica.raft.is_settled() or len(self.changing) >= CHANGES_MAX:
             return False
-        sequences_left = SEQUENCE_MAX - holder.state.descriptor.next_sequence
+        sequences_left = sequence_max(self._node.version_in_use) - holder.state.descriptor.next_sequence
         if change.reason < Reason.MERGE:
             return sequences_left >= 0 or not change.add
         if (

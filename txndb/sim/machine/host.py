@@ -178,6 +178,8 @@ class Machinery(msgspec.Struct, frozen=True):
     """The nodes' defaults for session parameters."""
     limits: dict[str, int] = {}
     """The fields of `NodeLimits` that a test has chosen."""
+    is_aged: bool = False
+    """Whether a cluster of the newest version begins with its counters near their limits."""
 
     @property
     def loop(self) -> VirtualLoop:

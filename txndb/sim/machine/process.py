@@ -23,6 +23,7 @@ from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.resources.limits import GC_EVERY_US, GC_TTL_US, NodeLimits
 from txndb.server.pg.listener import PgServer
+from txndb.sim.aging import first_counters
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
 from txndb.sim.machine.publisher import PublisherConnection
@@ -251,6 +252,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
         policy=shared.policy,
         locality=env.host.locality,
         new_replica=new_replica,
+        first_counters=first_counters(env.host.binary_version, is_aged=shared.is_aged),
     )
     node = await WatchedNode.open(env, options)
     assert isinstance(node, WatchedNode)

@@ -122,7 +122,12 @@ def decode_counter(data: bytes) -> int:
     return msgspec.msgpack.decode(data, type=int)
 
 
-def bootstrap_rows(versions: DatabaseVersions | None = None) -> list[tuple[bytes, bytes]]:
+def bootstrap_rows(
+    versions: DatabaseVersions | None = None,
+    version: int = 1,
+    next_id: int = FIRST_USER_ID,
+    next_rowid: int = 1,
+) -> list[tuple[bytes, bytes]]:
     """The rows of a new cluster: databases, the schema public, roles, counters."""
     versions = versions or DatabaseVersions()
     descriptors: list[Descriptor] = [
@@ -133,8 +138,10 @@ def bootstrap_rows(versions: DatabaseVersions | None = None) -> list[tuple[bytes
         SchemaDesc(PUBLIC_SCHEMA_ID, "public"),
     ]
     rows = [(descriptor_key(d.id), encode_descriptor(d)) for d in descriptors]
-    rows.append((VERSION_KEY, encode_counter(1)))
-    rows.append((NEXT_ID_KEY, encode_counter(FIRST_USER_ID)))
+    rows.append((VERSION_KEY, encode_counter(version)))
+    rows.append((NEXT_ID_KEY, encode_counter(next_id)))
+    if next_rowid > 1:
+        rows.append((ROWID_KEY, encode_counter(next_rowid)))
     return sorted(rows)
 
 

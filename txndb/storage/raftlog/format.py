@@ -11,6 +11,8 @@ big-endian, and sizes in parentheses are in bytes.
                     u32, attested offset u64, floor u32, flush number u64, previous body CRC u32, body CRC u32, CRC u32
     record          payload length u32, type u8, range u64, replica u32, index u64, term u64, payload
 
+The lower 40 bits of a record's `range` are the range's id. Since cluster version 19, the upper 24 extend `replica`.
+
 The checksums form a chain, which breaks if a flush is inserted, missing or moved. A flush's body CRC is `crc32(body,
 crc32(header up to the flush number, previous body CRC))`. The first flush of a segment uses the segment header's CRC
 as the previous value.
@@ -40,6 +42,9 @@ SEGMENT_HEADER_BYTES: Final = 64
 FLUSH_HEADER_BYTES: Final = 64
 FLUSH_MAGIC_BYTES: Final = 8
 STORE_ID_BYTES: Final = 16
+
+RANGE_ID_MAX: Final = (1 << 40) - 1
+SEGMENT_MAX: Final = (1 << 32) - 1
 
 ENTRY = 1
 HARD_STATE = 2
@@ -93,6 +98,11 @@ class FlushHeader(msgspec.Struct, frozen=True, gc=False):
     def end(self) -> int:
         """The offset at which the next flush begins."""
         return self.offset + FLUSH_HEADER_BYTES + self.body_bytes
+
+
+def id_fields(range_id: int, replica_id: int) -> tuple[int, int]:
+    """Return the fields `range` and `replica` of a replica's records."""
+    return replica_id >> 32 << 40 | range_id, replica_id & 0xFFFFFFFF
 
 
 def segment_name(number: int) -> str:
@@ -232,8 +242,9 @@ def records(body: bytes, count: int) -> Iterator[tuple[int, int, int, int, int, 
                 f"the raft log is damaged: a batch of records ends before the {count} records that its "
                 "header declares"
             )
-        length, kind, range_id, replica_id, index, term = RECORD.unpack_from(body, position)
-        yield position, length, kind, range_id, replica_id, index, term
+        length, kind, range_field, replica_field, index, term = RECORD.unpack_from(body, position)
+        replica_id = range_field >> 40 << 32 | replica_field
+        yield position, length, kind, range_field & RANGE_ID_MAX, replica_id, index, term
         position += RECORD_BYTES + length
     if position != size:
         raise CorruptionError(

@@ -50,6 +50,7 @@ from txndb.storage.raftlog.format import (
     TOMBSTONE,
     Position,
     body_matches,
+    id_fields,
     pack_flush,
     pack_segment_header,
     segment_name,
@@ -271,7 +272,9 @@ class RaftLog:
             for number, size in recovered.segments.items():
                 self._segments[number] = Segment(number, b"", 0)
                 self._segments[number].filled = size
-            self._replicas = {replica.range_id: replica for replica in replay.replicas.values()}
+            self._replicas = {
+                replica.range_id: replica for by_id in replay.replicas.values() for replica in by_id.values()
+            }
             self._tombstones = replay.tombstones
             self._tombstone_segments = replay.tombstone_segments
             self.floor = recovered.floor
@@ -320,6 +323,10 @@ class RaftLog:
         """Return the highest removed replica id for each range that has had a replica removed from this node."""
         return dict(sorted(self._tombstones.items()))
 
+    @property
+    def tombstone_count(self) -> int:
+        return len(self._tombstones)
+
     def tombstone_of(self, range_id: int) -> int:
         """Return the highest removed replica id of a range, or 0 if there is none."""
         return self._tombstones.get(range_id, 0)
@@ -338,7 +345,7 @@ class RaftLog:
             del self._replicas[range_id]
 
     def _queue_tombstone(self, range_id: int) -> None:
-        self._queue.add(RECORD.pack(0, TOMBSTONE, range_id, self._tombstones[range_id], 0, 0))
+        self._queue.add(RECORD.pack(0, TOMBSTONE, *id_fields(range_id, self._tombstones[range_id]), 0, 0))
         self._tombstones_queued.append(range_id)
 
     # ---- flushing

@@ -74,7 +74,8 @@ class Replay:
     """Rebuilds each replica's in-memory log state from the records on disk, in the order in which they were written."""
 
     def __init__(self, make: Callable[[int, int], ReplicaLog]) -> None:
-        self.replicas: dict[tuple[int, int], ReplicaLog] = {}
+        self.replicas: dict[int, dict[int, ReplicaLog]] = {}
+        """The replicas by the ids of their ranges, and by their own."""
         self.tombstones: dict[int, int] = {}
         self.tombstone_segments: dict[int, int] = {}
         self._make = make
@@ -88,9 +89,10 @@ class Replay:
                 continue
             if replica_id <= self.tombstones.get(range_id, 0):
                 continue
-            replica = self.replicas.get((range_id, replica_id))
+            by_id = self.replicas.setdefault(range_id, {})
+            replica = by_id.get(replica_id)
             if replica is None:
-                replica = self.replicas[range_id, replica_id] = self._make(range_id, replica_id)
+                replica = by_id[replica_id] = self._make(range_id, replica_id)
             if kind == ENTRY:
                 replica.replay_entry(index, term, at, position << 32 | length)
             elif kind == HARD_STATE:
@@ -108,20 +110,19 @@ class Replay:
             return
         self.tombstones[range_id] = replica_id
         self.tombstone_segments[range_id] = segment
-        for key in [key for key in self.replicas if key[0] == range_id and key[1] <= replica_id]:
-            del self.replicas[key]
+        if by_id := self.replicas.get(range_id):
+            self.replicas[range_id] = {key: replica for key, replica in by_id.items() if key > replica_id}
 
     def finish(self) -> None:
         """Validate the result after all records were replayed."""
-        ranges: dict[int, int] = {}
-        for (range_id, replica_id), replica in self.replicas.items():
-            if range_id in ranges:
+        for range_id, by_id in self.replicas.items():
+            if len(by_id) > 1:
                 raise CorruptionError(
-                    f"the raft log holds two replicas of range {range_id} ({ranges[range_id]} and "
-                    f"{replica_id}), but a node may have only one"
+                    f"the raft log holds two replicas of range {range_id} ({min(by_id)} and "
+                    f"{max(by_id)}), but a node may have only one"
                 )
-            ranges[range_id] = replica_id
-            replica.finish_replay()
+            for replica in by_id.values():
+                replica.finish_replay()
 
 
 class _Loaded:

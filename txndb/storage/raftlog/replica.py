@@ -33,6 +33,7 @@ from txndb.storage.raftlog.format import (
     RESET,
     TRUNCATE,
     VOTE,
+    id_fields,
 )
 
 NO_LIMIT: Final = 1 << 62
@@ -76,6 +77,7 @@ class ReplicaLog:
     def __init__(self, range_id: int, replica_id: int, queue: RecordQueue, owner: Owner) -> None:
         self.range_id = range_id
         self.replica_id = replica_id
+        self._id_fields = id_fields(range_id, replica_id)
         self.term_number = 0
         self.vote = 0
         self.commit = 0
@@ -216,14 +218,13 @@ class ReplicaLog:
         parts = queue.parts
         terms = self._terms
         spot = self._spot
-        range_id = self.range_id
-        replica_id = self.replica_id
+        range_field, replica_field = self._id_fields
         pack = ENTRY_RECORD.pack
         position = begin = queue.bytes
         for entry in entries:
             data = entry.data
             length = len(data) + 1
-            parts.append(pack(length, ENTRY, range_id, replica_id, entry.index, entry.term, entry.kind))
+            parts.append(pack(length, ENTRY, range_field, replica_field, entry.index, entry.term, entry.kind))
             parts.append(data)
             terms.append(entry.term)
             spot.append(position << 32 | length)
@@ -290,7 +291,7 @@ class ReplicaLog:
         """Queue a record saying that a snapshot at (index, term) is about to replace data and log (rule P4)."""
         self._check_alive()
         self.intent = (index, term)
-        self._queue.add(RECORD.pack(0, INTENT, self.range_id, self.replica_id, index, term))
+        self._queue.add(RECORD.pack(0, INTENT, *self._id_fields, index, term))
         self._intent_segment = QUEUED
         self._touch()
 
@@ -316,7 +317,7 @@ class ReplicaLog:
         self.truncation_known = True
         if self.intent is not None and self.intent[0] <= index:
             self.intent = None
-        self._queue.add(RECORD.pack(0, kind, self.range_id, self.replica_id, index, term))
+        self._queue.add(RECORD.pack(0, kind, *self._id_fields, index, term))
         self._truncation_segment = QUEUED
         self._touch()
 
@@ -354,9 +355,7 @@ class ReplicaLog:
     def _write_hard_state(self) -> None:
         self._hard_written = (self.term_number, self.vote, self.commit)
         self._hard_segment = QUEUED
-        record = RECORD.pack(
-            VOTE.size, HARD_STATE, self.range_id, self.replica_id, self.commit, self.term_number
-        )
+        record = RECORD.pack(VOTE.size, HARD_STATE, *self._id_fields, self.commit, self.term_number)
         self._queue.add(record + VOTE.pack(self.vote))
 
     def evict(self, last: int) -> None:

@@ -60,7 +60,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     if _counting(found) != _counting(changed):
         # Reset the counter to the last value used, so that it no longer depends on the old options. That is harmless
         # if the transaction rolls back.
-        counter = await sequence_state(c).cache.set(found)
+        counter = await sequence_state(c).set(found)
         if c.kv.version_in_use < Since.SEQUENCE_LEASES and _counting(found)[:2] != _counting(changed)[:2]:
             if counter.is_called:
                 message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
@@ -113,7 +113,7 @@ async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
     """Restart a sequence. RESTART is transactional, so the sequence gets a new counter, which no node has
     cached. The counter is written at once, because nextval() reads it outside this transaction."""
     _check_position(changed, value)
-    await sequence_state(c).cache.set(await renew_sequence(c, changed), (value, False))
+    await sequence_state(c).set(await renew_sequence(c, changed), (value, False))
 
 
 async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:

@@ -139,7 +139,7 @@ class SequenceState:
         """Wait for a value. An ordered sequence's source is also asked for the rest of the announced demand."""
         if len(self.current) > 2 * self._kept_count + _DROPPED_KEPT:
             self._forget_dropped()
-        committed = self._committed(sequence)
+        committed = self._before_write(sequence)
         if self.ordered is None or sequence.cache > 1:
             return wait(self.cache.next_value(sequence, committed))
         if not self.cache.can_order:
@@ -159,13 +159,21 @@ class SequenceState:
         counters = await self.cache.read(sequences)
         return {s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called}
 
-    def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
-        """The sequence as other sessions see it: the running transaction may have altered it."""
-        base = self._info.running.catalog_use.base if self._info.running is not None else None
-        found = base.descriptors.get(sequence.id) if base is not None else None
-        return (
-            found if isinstance(found, SequenceDesc) and found.storage_id == sequence.storage_id else sequence
-        )
+    async def set(self, sequence: SequenceDesc, to: tuple[int, bool] | None = None) -> Counter:
+        """Call `SequenceCache.set` for the running transaction."""
+        self._before_write(sequence)
+        return await self.cache.set(sequence, to)
+
+    def _before_write(self, sequence: SequenceDesc) -> SequenceDesc:
+        """Return the sequence as other sessions see it, and take note of a counter that they do not know yet."""
+        running = self._info.running
+        if running is None or running.catalog_use.base is None:
+            return sequence
+        committed = running.catalog_use.base.descriptors.get(sequence.id)
+        if isinstance(committed, SequenceDesc) and committed.storage_id == sequence.storage_id:
+            return committed
+        running.catalog_use.note_uncommitted_counter(sequence)
+        return sequence
 
     def _forget_dropped(self) -> None:
         running = self._info.running
@@ -290,7 +298,7 @@ def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) 
     if not sequence.lowest <= value <= sequence.max_value:
         raise _out_of_bounds(sequence, value)
     state = _state(context)
-    wait(state.cache.set(sequence, (value, called)))
+    wait(state.set(sequence, (value, called)))
     if called:
         state.current[sequence.id] = value
     return value

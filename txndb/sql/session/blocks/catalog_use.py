@@ -71,6 +71,7 @@ class CatalogUse:
         "_savepoints",
         "_services",
         "_state",
+        "_uncommitted_counters",
         "base",
         "catalog",
         "definitions",
@@ -122,6 +123,7 @@ class CatalogUse:
         """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
         self._removed_sequences: dict[int, SequenceDesc] | None = None
         """The sequences whose ids have gone while the transaction ran. A running plan may still have such an id."""
+        self._uncommitted_counters: dict[int, int] | None = None
         self.lock_wait_us = 0
         self.yield_after_us = 0
         self.locks: SchemaLocks | None = None
@@ -490,6 +492,11 @@ class CatalogUse:
         assert self.catalog is not None
         return self.catalog.tracking(None).relation(old.database_id, old.name, old.schema_id)
 
+    def note_uncommitted_counter(self, sequence: SequenceDesc) -> None:
+        """Have the counter of a sequence that this transaction created or restarted deleted if that is rolled back."""
+        self._uncommitted_counters = self._uncommitted_counters or {}
+        self._uncommitted_counters[sequence.storage_id] = sequence.id
+
     def may_draw(self, sequence: SequenceDesc) -> bool:
         """Return whether nextval or setval may use a sequence at once. Otherwise call `wait_for_sequence`."""
         self.uses_sequences = True
@@ -655,7 +662,9 @@ class CatalogUse:
 
     def release(self) -> None:
         """Release the lease, and the memory of the transaction's descriptors."""
-        self.definitions = self._obstacle = None
+        if self._uncommitted_counters is not None:
+            self._services.orphaned_counters.candidates.update(self._uncommitted_counters)
+        self.definitions = self._obstacle = self._uncommitted_counters = None
         if self.locks is not None:
             self.locks.release()
         if self.lease is not None:

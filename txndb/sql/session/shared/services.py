@@ -25,6 +25,7 @@ from txndb.sql.executor.references.cache import ReferenceCache
 from txndb.sql.executor.sequences.cache import SequenceCache
 from txndb.sql.executor.sequences.functions import sequence_functions
 from txndb.sql.executor.sequences.ordered import OrderedSequences
+from txndb.sql.executor.sequences.orphans import OrphanedCounters
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.jobs.schedules import read_owner_ids
 from txndb.sql.parse import ast, parse
@@ -236,13 +237,16 @@ class SqlServices:
         self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self._shared: dict[type, object] = {}
+        self.orphaned_counters = OrphanedCounters(kv)
+        self._taken_sessions: set[int] = set()
+        """The numbers of the sessions that were open when `last_session` last wrapped around."""
         self.has_unique_oids: set[int] = set()
         """The ids of the databases that this process has checked for the colliding oids of older releases."""
         self.swept: set[int] = set()
         """The ids of the databases in which this process has already dropped the temporary tables left from before the
         node restarted.
         """
-        self._sessions_begun = 0
+        self.last_session = 0
 
     def shared(self, kind: type[T]) -> T:
         """Return the node's only instance of a class, and create it at the first call.
@@ -264,8 +268,19 @@ class SqlServices:
 
     def new_process_id(self) -> int:
         """Return a process id that is unique in the cluster: 11 bits for the node and 20 for the session."""
-        self._sessions_begun = self._sessions_begun % PROCESSES_MAX + 1
-        return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self._sessions_begun
+        while True:
+            if self.last_session == PROCESSES_MAX:
+                self._taken_sessions = {session.process_id & PROCESSES_MAX for session in self.sessions.here}
+            self.last_session = self.last_session % PROCESSES_MAX + 1
+            if self.last_session not in self._taken_sessions:
+                break
+        return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self.last_session
+
+    def forget_dropped_databases(self, catalog: Catalog) -> None:
+        database_ids = {database.id for database in catalog.tracking(None).databases()}
+        self.swept &= database_ids
+        self.has_unique_oids &= database_ids
+        self.statements.keep_databases(database_ids)
 
     def parsed(self, sql: str) -> list[ast.Statement]:
         """Return the statements of a text. Short texts are cached."""

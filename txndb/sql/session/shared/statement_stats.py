@@ -77,6 +77,7 @@ class Statements:
         """Access to the statement statistics of the other nodes."""
         self.commit_wait_us = 0
         """The total time that statements have spent in commit wait."""
+        self._dropped_commits = 0
         self.transactions: defaultdict[int, TransactionCounts] = defaultdict(TransactionCounts)
         """The transactions that have ended, by database id."""
         self.aborts = dict.fromkeys(AbortCause, 0)
@@ -195,6 +196,11 @@ class Statements:
         if self.peers is not None:
             await self.peers.reset(chosen)
 
+    def keep_databases(self, database_ids: set[int]) -> None:
+        """Forget the counts of all other databases, except in the total."""
+        for database_id in self.transactions.keys() - database_ids:
+            self._dropped_commits += self.transactions.pop(database_id).commits
+
     def metrics(self) -> dict[str, float]:
         return {
             "txndb_statements_total": self._latency.count,
@@ -204,7 +210,8 @@ class Statements:
             "txndb_statements_slow_total": self._slow,
             "txndb_statement_batches_total": self._batches,
             "txndb_statements_batched_total": self._batched,
-            "txndb_transaction_commits_total": sum(counts.commits for counts in self.transactions.values()),
+            "txndb_transaction_commits_total": self._dropped_commits
+            + sum(counts.commits for counts in self.transactions.values()),
             "txndb_transaction_retries_total": self.retry_count,
             **{
                 labeled("txndb_transaction_aborts_total", cause=cause): count

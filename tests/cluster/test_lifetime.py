@@ -1,0 +1,42 @@
+"""A cluster goes on working when its counters pass their former limits, or wrap around."""
+
+from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster.lifetime import lifetime_metrics
+from txndb.cluster.options import FirstCounters
+from txndb.primitives.ids import PROCESSES_MAX
+from txndb.ranges.descriptor import SEQUENCE_MAX
+from txndb.releases.versions import Since
+from txndb.sim.aging import AGED_COUNTERS
+
+
+def begin_with(monkeypatch, counters):
+    monkeypatch.setattr("txndb.sim.machine.process.first_counters", lambda version, is_aged: counters)
+
+
+def test_range_that_has_had_4095_replicas_replaces_a_dead_one(monkeypatch):
+    begin_with(monkeypatch, AGED_COUNTERS)
+    world = PlaceWorld(4, rebalance=False)
+    world.sql("CREATE TABLE aged AS SELECT 7")
+    world.hosts[2].kill()
+    world.until(lambda: all(sorted(shape.sure_nodes()) == [1, 2, 4] for shape in world.node(1).descriptors()))
+    assert world.node(1).descriptors()[0].next_sequence > SEQUENCE_MAX + 2
+    world.restart(4)
+    world.hosts[0].kill()
+    assert world.at(4, "TABLE aged") == [(7,)]
+
+
+def test_metric_shows_that_an_older_cluster_runs_short_of_replica_ids(monkeypatch):
+    begin_with(monkeypatch, FirstCounters(replica_sequence=3000))
+    world = LeaseWorld(started=1, binary_version=Since.LONG_REPLICA_IDS - 1)
+    alerts = [name for name, share in lifetime_metrics(world.node(1)).items() if share > 0.5]
+    assert alerts == ['txndb_lifetime_used_ratio{supply="replica_ids"}']
+
+
+def test_process_ids_wrap_around_without_giving_a_session_the_temporary_tables_of_another():
+    world = LeaseWorld(started=1)
+    for _ in range(3):
+        world.node(1).sql.services.last_session = PROCESSES_MAX
+        session = world.connect(1)
+        world.execute(session, "CREATE TEMP TABLE own ()")
+    assert world.execute(session, "SELECT count(*) FROM pg_class WHERE relname = 'own'") == [(3,)]

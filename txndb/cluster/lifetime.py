@@ -1,0 +1,25 @@
+"""Reports how much is used of the supplies that a cluster can only use up (`docs/reference/limits.md`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.cluster.role import NodeRole
+from txndb.ranges.descriptor import NODE_ID_MAX, sequence_max
+from txndb.storage.raftlog.format import RANGE_ID_MAX, SEGMENT_MAX
+
+TOMBSTONES_MAX: Final = 1_000_000
+"""This many tombstones fill half of the Raft log's usual size, and take about 200 MB of memory."""
+
+
+def lifetime_metrics(node: NodeRole) -> dict[str, float]:
+    descriptors = [replica.state.descriptor for replica in node.store.leaders() if replica.state is not None]
+    replica_count = max((descriptor.next_sequence for descriptor in descriptors), default=0)
+    shares = {
+        "replica_ids": replica_count / sequence_max(node.version_in_use),
+        "range_ids": max((descriptor.range_id for descriptor in descriptors), default=0) / RANGE_ID_MAX,
+        "node_ids": node.node / NODE_ID_MAX,
+        "log_segments": node.store.log.floor / SEGMENT_MAX,
+        "tombstones": node.store.log.tombstone_count / TOMBSTONES_MAX,
+    }
+    return {f'txndb_lifetime_used_ratio{{supply="{name}"}}': share for name, share in shares.items()}
