@@ -9,7 +9,7 @@ from txndb.ranges.descriptor import NODE_ID_MAX, sequence_max
 from txndb.storage.raftlog.format import RANGE_ID_MAX, SEGMENT_MAX
 
 TOMBSTONES_MAX: Final = 1_000_000
-"""This many tombstones fill half of the Raft log's usual size, and take about 200 MB of memory."""
+"""This many tombstones fill two segments of the Raft log, and take about 200 MB of memory."""
 
 
 def lifetime_metrics(node: NodeRole) -> dict[str, float]:

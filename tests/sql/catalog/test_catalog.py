@@ -29,13 +29,14 @@ def _table(name: str = "t", object_id: int = 20000) -> TableDesc:
 def test_bootstrap_creates_the_default_databases_roles_and_schema() -> None:
     async def run() -> Catalog:
         kv = (await Database().start()).kv
-        return (await DirectLeases().acquire(None, kv.snapshot())).catalog
+        catalog = (await DirectLeases().acquire(None, kv.snapshot())).catalog
+        assert catalog.version == kv.options.first_counters.catalog_version
+        return catalog
 
     catalog = run_async(run())
     assert [d.name for d in catalog.databases()] == ["defaultdb", "postgres"]
     assert sorted(r.name for r in catalog.roles()) == ["postgres", "root"]
     assert catalog.schema("public", 0) is not None
-    assert catalog.version == 1
 
 
 def test_table_descriptor_is_unchanged_by_encoding_and_decoding() -> None:

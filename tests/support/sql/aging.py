@@ -25,7 +25,8 @@ def aged_clusters(request):
     initialize = Node.__init__
 
     def initialize_aged(self, env, options):
-        counters = first_counters(options.binary_version, is_aged=True)
+        # Row ids stay, because tests split tables at them.
+        counters = replace(first_counters(options.binary_version, is_aged=True), rowid=1)
         initialize(self, env, replace(options, first_counters=counters))
 
     with pytest.MonkeyPatch.context() as patch:

@@ -10,7 +10,7 @@ import msgspec
 from txndb.errors import SnapshotTooOldError
 from txndb.primitives.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.descriptors import Descriptor, decode_descriptor
-from txndb.sql.catalog.store import VERSION_KEY, descriptor_key
+from txndb.sql.catalog.store import VERSION_KEY, descriptor_key, id_in_key
 from txndb.storage.history import Period, Version
 from txndb.txn.api import KV, Snapshot
 
@@ -45,6 +45,12 @@ async def descriptor_versions(view: Snapshot, since: Timestamp) -> AsyncIterator
             until, successor = Timestamp(written_at), descriptor
 
 
+async def ids_in_history(view: Snapshot, ids: range, since: Timestamp) -> set[int]:
+    """Return those of the ids that had a descriptor at any time from `since` to the view's timestamp."""
+    pages = view.history(descriptor_key(ids.start), descriptor_key(ids.stop), Period(since, whole=True))
+    return {id_in_key(key) async for page in pages for key, _, _ in _decode_page(page)}
+
+
 async def history_start(kv: KV, now: Timestamp) -> Timestamp:
     """Return the earliest timestamp within the retention period at which the catalog can be read.
 
@@ -52,11 +58,15 @@ async def history_start(kv: KV, now: Timestamp) -> Timestamp:
     """
     retention_us = kv.limits.versions_us
     low = max(1, now - make_timestamp(retention_us - retention_us // _MARGIN_DIVISOR))
-    high: int = now
+    return await earliest_readable(kv, VERSION_KEY, low, now)
+
+
+async def earliest_readable(kv: KV, key: bytes, low: int, high: int) -> Timestamp:
+    """Return the first timestamp from `low` to `high` that is not below the GC threshold of a key's range."""
     probe = low
     while low < high:
         try:
-            await kv.snapshot(Timestamp(probe)).get([VERSION_KEY])
+            await kv.snapshot(Timestamp(probe)).get([key])
             high = probe
         except SnapshotTooOldError:
             low = probe + 1

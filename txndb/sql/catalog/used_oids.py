@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from typing import Final
-
-import msgspec
 
 from txndb.encoding.keys import SEQUENCES, prefix_end
 from txndb.errors import SnapshotTooOldError
+from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import decode_descriptor
+from txndb.sql.catalog.history import earliest_readable, ids_in_history
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END, oid_of
 from txndb.sql.catalog.renumber import ids_in
 from txndb.sql.catalog.store import descriptor_key, garbage_span, id_in_key, parse_garbage_key
-from txndb.storage.history import Period, Version
-from txndb.txn.api import KV, ReadView, Snapshot
+from txndb.txn.api import KV, ReadView
 
 SURVEY_OIDS: Final = OID_END // 4
 """A survey serves for this many oids. Whatever was created too late to be in it has its oids outside of them."""
@@ -46,7 +45,7 @@ class UsedOids:
         self._readers = (_ids_of_catalog, *readers)
         self._surveyed = range(0)
         self._mentioned: set[int] = set()
-        self._history_start = 0
+        self._history_start = Timestamp(1)
 
     async def free_among(self, block: range) -> list[int]:
         """Return those ids of a newly reserved block whose oids are free."""
@@ -57,37 +56,15 @@ class UsedOids:
         candidates = [candidate for candidate in block if oid_of(candidate) not in self._mentioned]
         if not candidates:
             return []
-        visible = await self._in_history(
-            descriptor_key(oid_of(block.start)), descriptor_key(oid_of(block.stop))
-        )
+        visible = await self._in_history(range(oid_of(block.start), oid_of(block.stop)))
         return [candidate for candidate in candidates if oid_of(candidate) not in visible]
 
-    async def _in_history(self, start: bytes, end: bytes) -> set[int]:
-        """Return the ids of the descriptors in a span that existed at any time that can still be read."""
+    async def _in_history(self, oids: range) -> Container[int]:
+        """Return those of the oids whose descriptors may still be read."""
         view = self._kv.snapshot()
-        ids = await _ids_since(view, start, end, self._history_start)
-        if ids is not None:
-            return ids
-        # Only the range knows its GC threshold, so bisection finds it. That is needed once after each collection.
-        refused = self._history_start
-        accepted = view.fix() + 1
-        while accepted - refused > 1:
-            middle = (refused + accepted) // 2
-            if (older := await _ids_since(view, start, end, middle)) is None:
-                refused = middle
-            else:
-                accepted = middle
-                ids = older
-        if ids is None:
-            raise SnapshotTooOldError("the catalog's history was collected while it was read")
-        self._history_start = accepted
-        return ids
-
-
-async def _ids_since(view: Snapshot, start: bytes, end: bytes, since: int) -> set[int] | None:
-    """Return the ids of the descriptors that existed at `since` or later, or None if that time is too old."""
-    try:
-        pages = [page async for page in view.history(start, end, Period(since, whole=True))]
-    except SnapshotTooOldError:
-        return None
-    return {id_in_key(key) for page in pages for key, *_ in msgspec.msgpack.decode(page, type=list[Version])}
+        key = descriptor_key(oids.start)
+        self._history_start = await earliest_readable(self._kv, key, self._history_start, view.fix())
+        try:
+            return await ids_in_history(view, oids, self._history_start)
+        except SnapshotTooOldError:  # The threshold has just moved, or is higher in the next range.
+            return oids
