@@ -53,6 +53,13 @@ def test_replay_takes_the_row_locks_that_a_restart_keeps(
     assert Trial(oracle, generate(12091)).verdict.kind == judge.KEPT_LOCKS
 
 
+def test_replay_lets_a_migration_pass_a_finished_query(
+    oracle: Oracle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(orders, "REPLAYS_MAX", 40)
+    assert Trial(oracle, generate(142)).verdict.kind == judge.MIGRATED
+
+
 def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
 

@@ -74,7 +74,25 @@ def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
         not _compare(oracle, script, variant).failure for variant in _with_first_attempt(script, compared)
     ):
         verdict = Verdict(KEPT_LOCKS)
+    if verdict.failure:
+        divided = [
+            part for transaction in compared for part in _with_queries_apart(script, history, transaction)
+        ]
+        if divided != compared and not _compare(oracle, script, divided).failure:
+            verdict = Verdict(MIGRATED)
     return replace(verdict, conflicts=tuple(causes))
+
+
+def _with_queries_apart(script: Script, history: History, transaction: list[Event]) -> Iterator[list[Event]]:
+    """Yield the plain queries with which a block begins beside a migration as transactions, and then the rest.
+
+    In PostgreSQL they would keep the migration waiting, while rule Y7 lets it pass them.
+    """
+    begin, *rest = transaction
+    if script.level_of(begin.step.session) == READ_COMMITTED and _overlaps_migration(history, transaction):
+        while len(rest) > 1 and rest[0].step.sql.startswith("SELECT") and " FOR " not in rest[0].step.sql:
+            yield [rest.pop(0)]
+    yield [begin, *rest]
 
 
 def _with_first_attempt(script: Script, transactions: list[list[Event]]) -> Iterator[list[list[Event]]]:
