@@ -124,3 +124,14 @@ def test_node_forgets_a_dropped_database_but_still_counts_its_commits():
     world.wait(12)
     assert oid not in {*services.swept, *services.has_unique_oids, *services.statements.transactions}
     assert services.statements.metrics()["txndb_transaction_commits_total"] == commits
+
+
+def test_plans_of_dropped_temporary_tables_leave_the_cache_and_others_stay():
+    world = LeaseWorld(started=1)
+    plans = world.node(1).sql.services.plans
+    world.at(1, "CREATE TABLE kept ()", "TABLE kept")
+    before = len(plans)
+    for _ in range(3):
+        world.at(1, *REQUEST)
+    world.wait(12)
+    assert len(plans) == before + 1  # The cache still knows that the text of the INSERT writes.

@@ -378,12 +378,12 @@ class SqlNode:
         return {session.attempt for session in self.services.sessions.states() if session.attempt}
 
     def _sweep(self) -> None:
-        """Remove what dropped databases and rolled-back sequences have left."""
+        """Remove what dropped objects and rolled-back sequences have left."""
         now_us = self._node.env.time.monotonic_us()
         catalog = self.leases.current_catalog()
         if catalog is not None and now_us >= self._sweep_due_us:
             self._sweep_due_us = now_us + SWEEP_EVERY_US
-            self.services.forget_dropped_databases(catalog)
+            self.services.forget_dropped(catalog)
             if self.services.orphaned_counters.candidates:
                 self._node.spawn(self._delete_orphaned_counters(), "orphaned counters")
 

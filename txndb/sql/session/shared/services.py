@@ -148,6 +148,11 @@ class Cache(Generic[Entry]):
             oldest, _ = self._entries.popitem(last=False)
             self._weight -= self._weights.pop(oldest, 0)
 
+    def remove_if(self, is_useless: Callable[[Entry], bool]) -> None:
+        for key in [key for key, entry in self._entries.items() if is_useless(entry)]:
+            del self._entries[key]
+            self._weight -= self._weights.pop(key, 0)
+
     def clear(self) -> None:
         """Remove all entries."""
         self._entries.clear()
@@ -276,7 +281,11 @@ class SqlServices:
                 break
         return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self.last_session
 
-    def forget_dropped_databases(self, catalog: Catalog) -> None:
+    def forget_dropped(self, catalog: Catalog) -> None:
+        """Forget the plans that DDL has outdated, such as those of temporary tables, and the dropped databases."""
+        self.plans.remove_if(
+            lambda plan: not isinstance(plan, bool) and not plan.inputs.unchanged_in(catalog)
+        )
         database_ids = {database.id for database in catalog.tracking(None).databases()}
         self.swept &= database_ids
         self.has_unique_oids &= database_ids
