@@ -90,6 +90,19 @@ def test_migration_shuts_out_writers_before_it_locks_a_row(world, statements, wr
     assert writer.outcome() == OK
 
 
+def test_idle_migration_that_has_locked_single_rows_lets_its_programs_other_connection_write(world):
+    migration = Client(
+        world, 1, "BEGIN", ADD_COLUMN, "UPDATE t SET w = 1 WHERE k = 3", "ALTER TABLE u ADD w int"
+    )
+    writer = Client(world, 2)
+    assert writer.send("UPDATE u SET v = 1", WRITE) == WAITS
+    assert writer.outcome(within_s=4) == OK
+    migration.do("CREATE INDEX ON t (w)")
+    assert writer.send("BEGIN", OTHER_WRITE, "COMMIT", within_s=5) == WAITS
+    migration.do("COMMIT")
+    assert writer.outcome() == OK
+
+
 def test_backfill_waits_for_the_writers_of_its_source_before_it_shuts_out_any(world):
     migration, writer = Client(world, 1, "BEGIN", ADD_COLUMN), Client(world, 2, "BEGIN", "UPDATE u SET v = 1")
     assert migration.send("UPDATE t SET w = (SELECT sum(v) FROM u)", "COMMIT") == WAITS

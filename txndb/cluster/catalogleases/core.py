@@ -194,6 +194,10 @@ class NodeLeases:
         if txn.waits.has_given_up:
             txn.waits.no_wound = False
 
+    def let_lapse(self, txn: Txn, keys: Keys) -> None:
+        assert isinstance(txn, Transaction)
+        self.requests.let_lapse(txn, keys)
+
     def unlock_metadata(self, txn: Txn, kept: Keys) -> None:
         assert isinstance(txn, Transaction)
         self.requests.reduce(txn, kept)

@@ -32,6 +32,8 @@ from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
 
 FIRST_TRY_US: Final = 1_000_000
+LAPSE_US: Final = 2_000_000
+"""A session that is idle for this long may belong to a program that waits for one of its other connections."""
 REPLY_US: Final = 1_000_000
 POLL_US_MIN: Final = 2_000
 POLL_US_MAX: Final = 50_000
@@ -49,6 +51,7 @@ class OwnLock:
     """The id of the transaction's first attempt."""
     granted: Keys = NO_KEYS
     wanted: Keys = NO_KEYS
+    lapsing: Keys = NO_KEYS
     is_withdrawn: bool = False
     is_working: bool = True
     in_cycle: tuple[bytes, ...] = ()
@@ -178,14 +181,22 @@ class LockRequests:
             lock.granted &= keys
             self._announce(lock)
 
+    def let_lapse(self, txn: Transaction, keys: Keys) -> None:
+        if (lock := self._locks.get(txn)) is not None:
+            lock.lapsing = keys
+
     def on_time(self) -> None:
         """Renew the locks, except those of transactions that have been wounded."""
         if not self._locks:
             return
-        active = {session.attempt for session in self.sessions.states() if session.state == "active"}
+        states = self.sessions.states()
+        active = {session.attempt for session in states if session.state == "active"}
+        lapse_us = self._node.env.time.wall_us() - LAPSE_US
+        idle = {session.attempt for session in states if session.changed_us < lapse_us} - active
         for txn, lock in list(self._locks.items()):
             lock.is_working = txn.attempt_id in active
-            self.reduce(txn, lock.granted if txn.attempt.can_commit else NO_KEYS)
+            kept = lock.granted - lock.lapsing if txn.attempt_id in idle else lock.granted
+            self.reduce(txn, kept if txn.attempt.can_commit else NO_KEYS)
 
     def report(self) -> list[MetadataLock]:
         """Describe the locks for `pg_locks`."""

@@ -253,6 +253,9 @@ class CatalogLeases(Protocol):
     async def lock_metadata(self, txn: Txn, keys: Keys, lock_timeout_us: int, *, is_ddl: bool) -> None:
         """Add keys to a transaction's metadata lock (rule Y5)."""
 
+    def let_lapse(self, txn: Txn, keys: Keys) -> None:
+        """Name the keys of a transaction's metadata lock that are released if its session stays idle."""
+
     def unlock_metadata(self, txn: Txn, kept: Keys) -> None:
         """Release all keys of a transaction's metadata lock but those that are `kept`."""
 
@@ -324,6 +327,9 @@ class DirectLeases:
         return ()
 
     async def lock_metadata(self, txn: Txn, keys: Keys, lock_timeout_us: int, *, is_ddl: bool) -> None:
+        """Do nothing; see `obstacle`."""
+
+    def let_lapse(self, txn: Txn, keys: Keys) -> None:
         """Do nothing; see `obstacle`."""
 
     def unlock_metadata(self, txn: Txn, kept: Keys) -> None:

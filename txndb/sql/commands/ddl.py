@@ -103,6 +103,7 @@ async def _ddl_in_block(
         locks.excludes_writers = session.context.info.postgres.migrations_exclude_writers
         keys = locks.missing_keys(catalog_use.base, catalog_use.catalog, [table.id for table in discarded])
         await locks.shut_out(keys, catalog_use.lock_wait_us)
+        await locks.extend_precautions(catalog_use.base, catalog_use.catalog, catalog_use.lock_wait_us)
         if discards_rows:
             await lock_discarded_rows(block.write_txn(outcome.tag), discarded)
         elif catalog_use.hidden_indexes is not None and not isinstance(node, ast.Refresh):

@@ -50,7 +50,7 @@ def altered_tables_read(committed: Catalog, own: Catalog, plan: Plan) -> list[in
     return sorted(altered_tables(committed, own).intersection(read_ids))
 
 
-def _tables_against_writers(committed: Catalog, own: Catalog) -> frozenset[int]:
+def tables_against_writers(committed: Catalog, own: Catalog) -> frozenset[int]:
     """Return the ids of the permanent tables whose writers the transaction's commit will wait for, and of new tables
     with a foreign key to one of them."""
     cache_key = "tables against writers", committed.version
@@ -85,7 +85,7 @@ def contested_tables(committed: Catalog, own: Catalog, executable: Executable) -
     an unchanged table, with which a tool records its migration, needs none.
     """
     plan = executable.plan
-    changed = _tables_against_writers(committed, own)
+    changed = tables_against_writers(committed, own)
     if not changed:
         return changed
     if plan.scanned_tables is None or altered_tables_read(committed, own, plan):

@@ -20,7 +20,7 @@ from txndb.sql.catalog.store import descriptor_key
 from txndb.sql.catalog.temporary import temporary_schema_of
 from txndb.sql.catalog.uses import NO_KEYS, Keys, keys_against_writers
 from txndb.sql.executor.executable import Executable
-from txndb.sql.session.blocks.migrations import altered_tables_read, contested_tables
+from txndb.sql.session.blocks.migrations import altered_tables_read, contested_tables, tables_against_writers
 from txndb.sql.session.shared.services import SqlServices
 from txndb.txn.api import Lock, Txn
 
@@ -37,6 +37,8 @@ class SchemaLocks:
         self._txn = txn
         self.keys = NO_KEYS
         """The keys of the metadata lock. They include those that it has given up waiting for."""
+        self._precautions = NO_KEYS
+        """Those of `keys` that only guard against a deadlock over single rows. They lapse while the session is idle."""
         self.excludes_writers = False
         """Whether its DDL ran with `PostgresVersion.migrations_exclude_writers`."""
         self._queued_references: frozenset[int] = frozenset()
@@ -59,14 +61,15 @@ class SchemaLocks:
             for relation in map(committed.descriptors.get, relation_ids)
             if isinstance(relation, TableDesc | SequenceDesc) and not temporary_schema_of(committed, relation)
         ]
-        if not (shared or self.keys):
+        firm_keys = self.keys - self._precautions if self._precautions else self.keys
+        if not (shared or firm_keys):
             return NO_KEYS
         replaced = [table for table in shared if rewrites and isinstance(table, TableDesc)]
-        self._note_changes(committed, own)
+        self._note_changes(committed, own, firm_keys)
         keys = self._keys_of_changes | keys_against_writers((), own, replaced)
-        return keys.union(writers_of(relation.id) for relation in shared) - self.keys
+        return keys.union(writers_of(relation.id) for relation in shared) - firm_keys
 
-    def _note_changes(self, committed: Catalog, own: Catalog) -> None:
+    def _note_changes(self, committed: Catalog, own: Catalog, firm_keys: Keys) -> None:
         """Add the keys of the objects that have changed since the last call."""
         earlier = committed
         if self._compared is not None and self._compared[0] is committed:
@@ -80,7 +83,7 @@ class SchemaLocks:
                 now and not temporary_schema_of(own, now)
             ):
                 changes.append((was, now))
-        self._keys_of_changes = (self._keys_of_changes | keys_against_writers(changes, own)) - self.keys
+        self._keys_of_changes = (self._keys_of_changes | keys_against_writers(changes, own)) - firm_keys
 
     def needed_by(self, executable: Executable, committed: Catalog, own: Catalog) -> Wait | None:
         """Return the wait for the locks that a plan still needs, if any.
@@ -94,8 +97,8 @@ class SchemaLocks:
         if self._services.kv.version_in_use < Since.METADATA_LOCKS:
             return None
         contested = contested_tables(committed, own, executable) if self.excludes_writers else ()
-        if contested and (keys := self.missing_keys(committed, own, contested)):
-            return partial(self.shut_out, keys)
+        if contested and (keys := self.missing_keys(committed, own, contested) - self.keys):
+            return partial(self._take_precautions, keys)
         if self._txn.no_wound and (table_ids := executable.locked_references - self._queued_references):
             return partial(self._queue_on_references, table_ids)
         altered = [] if executable.may_be_batched else altered_tables_read(committed, own, executable.plan)
@@ -115,6 +118,22 @@ class SchemaLocks:
             self._txn.waits.changes_schema |= is_ddl
             await self._services.leases.lock_metadata(self._txn, keys, lock_timeout_us, is_ddl=is_ddl)
             self.keys |= keys
+            self._set_precautions(self._precautions - keys)
+
+    async def _take_precautions(self, keys: Keys, lock_timeout_us: int) -> None:
+        await self.shut_out(keys, lock_timeout_us)
+        self._set_precautions(self._precautions | keys)
+
+    async def extend_precautions(self, committed: Catalog, own: Catalog, lock_timeout_us: int) -> None:
+        """If writers wait because of a precaution, shut out those of the tables that have been changed since too."""
+        if self._precautions:
+            keys = self.missing_keys(committed, own, tables_against_writers(committed, own))
+            await self._take_precautions(keys - self.keys, lock_timeout_us)
+
+    def _set_precautions(self, keys: Keys) -> None:
+        if keys != self._precautions:
+            self._precautions = keys
+            self._services.leases.let_lapse(self._txn, keys)
 
     async def revoke_leases(self, lease: CatalogLease, lock_timeout_us: int) -> None:
         """Before the commit, shut out all users of `lease.changes`, and end the leases on them (rule D2)."""
@@ -172,6 +191,7 @@ class SchemaLocks:
         if keys != self.keys:
             self._compared = None
             self.keys = keys
+            self._set_precautions(self._precautions & keys)
             self._services.leases.unlock_metadata(self._txn, keys)
 
     def release(self) -> None:
