@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
+import weakref
 
 import pytest
 
@@ -32,3 +35,26 @@ def test_free_heap_memory_is_released_only_after_resident_size_grows_by_the_thre
 
 def test_resident_bytes_reports_a_plausible_size() -> None:
     assert heap.resident_bytes() > 10_000_000
+
+
+def test_cycles_of_the_oldest_generation_are_collected_once_the_heap_has_stayed_larger(monkeypatch) -> None:
+    class Plan:
+        pass
+
+    async def scenario() -> None:
+        plan = Plan()
+        plan.cycle = plan
+        reference = weakref.ref(plan)
+        gc.collect()
+        collector = asyncio.create_task(heap.collect_old_garbage())
+        await asyncio.sleep(0)
+        plan.rows = [float(number) for number in range(sys.getallocatedblocks() // 3)]
+        del plan
+        for _ in range(heap.GROWN_SAMPLES):
+            assert reference() is not None
+            await asyncio.sleep(0)
+        collector.cancel()
+        assert reference() is None
+
+    monkeypatch.setattr(heap, "SAMPLE_INTERVAL_S", 0)
+    asyncio.run(scenario())

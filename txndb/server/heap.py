@@ -1,4 +1,4 @@
-"""Returns free heap memory to the operating system.
+"""Collects old garbage, and returns free heap memory to the operating system.
 
 The C library holds on to free pages between blocks that are in use, so after a large load a node would stay at three
 times the size it needs. `malloc_trim` releases such pages. It exists only in glibc; elsewhere nothing is done.
@@ -7,6 +7,8 @@ times the size it needs. `malloc_trim` releases such pages. It exists only in gl
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
 from typing import Final
 
 from txndb.host.platform import heap_trimmer, resident_bytes
@@ -19,6 +21,29 @@ TRIM_INTERVAL_MAX_S: Final = 60.0
 GROWTH_BYTES: Final = 32 * 1024 * 1024
 """The heap is trimmed only if the process has grown by this much since its start."""
 RELEASED_BYTES_MIN: Final = 8 * 1024 * 1024
+SAMPLE_INTERVAL_S: Final = 10.0
+GROWN_SAMPLES: Final = 6
+"""The heap must have been larger in this many samples in a row, so that a large statement causes no collection."""
+GROWTH_FACTOR: Final = 1.25
+
+
+async def collect_old_garbage() -> None:
+    """Run a full collection whenever Python's heap has lastingly grown by a quarter.
+
+    The node's thresholds make such collections very rare. But sessions and plans have reference cycles, and many live
+    long enough to reach the oldest generation.
+    """
+    baseline = sys.getallocatedblocks()
+    grown_samples = 0
+    while True:
+        await asyncio.sleep(SAMPLE_INTERVAL_S)
+        blocks = sys.getallocatedblocks()
+        baseline = min(baseline, blocks)
+        grown_samples = grown_samples + 1 if blocks > baseline * GROWTH_FACTOR else 0
+        if grown_samples == GROWN_SAMPLES:
+            gc.collect()
+            baseline = sys.getallocatedblocks()
+            grown_samples = 0
 
 
 async def trim_heap(memory_bytes: int) -> None:

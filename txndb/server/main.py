@@ -51,7 +51,7 @@ from txndb.server.environment import (
     stop_tracking_generators,
 )
 from txndb.server.event_loop import new_event_loop
-from txndb.server.heap import trim_heap
+from txndb.server.heap import collect_old_garbage, trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.resources import default_memory_bytes, plan_memory, shared_memory_warning
@@ -514,10 +514,12 @@ async def serve(
         announce(await starting)
         tune_interpreter()
         heap = loop.create_task(trim_heap(config.memory_bytes or default_memory_bytes()))
+        garbage = loop.create_task(collect_old_garbage())
         retired = loop.create_task(process.retired())
         await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
         retired.cancel()
         heap.cancel()
+        garbage.cancel()
     finally:
         stopping.cancel()
     stderr_event("stopping: draining connections and leases")
