@@ -34,6 +34,13 @@ WAITING_JOBS = 200
 PAYLOAD_BYTES = 400
 MB = 1024 * 1024
 KEPT_PARTITIONS = 5
+NODE_OPTIONS = (
+    "--limit=versions=60s",
+    "--memory=512MB",
+    "--cache=32MB",
+    "--set=txndb.compatibility=postgres18",
+)
+"""The block cache is small enough to fill in the first quarter, after which all growth has another cause."""
 TABLES = f"""
     CREATE TABLE accounts (id int PRIMARY KEY, balance int, changed int);
     CREATE INDEX ON accounts (changed);
@@ -191,10 +198,9 @@ def main() -> None:
     titles = ("Minute", *LATENCIES, *COSTS, *SIZES)
     print_row(*titles)
     print_row(*["---"] * len(titles))
-    limits = ["--limit", "versions=60s", "--memory", "512MB", "--set", "txndb.compatibility=postgres18"]
     with (
         TemporaryDirectory() as backups,
-        temporary_cluster(options.nodes, limits) as cluster,
+        temporary_cluster(options.nodes, NODE_OPTIONS) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection,
         ThreadPoolExecutor(1) as pool,
     ):
