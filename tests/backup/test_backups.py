@@ -394,3 +394,12 @@ def test_restore_keeps_a_databases_versions_and_refuses_tables_that_need_other_o
     other.execute("DROP TABLE plain")
     other.execute(f"RESTORE DATABASE defaultdb FROM LATEST IN '{tmp_path}'")
     assert rows(other, "SELECT to_tsvector('english', 'added')::text") == [("'add':1",)]
+
+
+def test_a_restored_table_uses_equal_types_whose_parts_have_other_oids(one, tmp_path):
+    types = "CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN small AS int NOT NULL CHECK (VALUE < 9)"
+    one.execute(f"{types}; CREATE TABLE t (m mood, s small); INSERT INTO t VALUES ('sad', 1)")
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    one.execute(f"DROP TABLE t; DROP TYPE mood, small; {types}")
+    one.execute(f"RESTORE TABLE t FROM '{tmp_path}'")
+    assert rows(one, "SELECT m::text, s FROM t") == [("sad", 1)]

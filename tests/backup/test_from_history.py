@@ -214,3 +214,10 @@ def test_an_owner_refills_with_rows_that_policies_hide_or_unvalidated_constraint
         "23502",
         "23503",
     ]
+
+
+def test_a_table_comes_back_after_its_enum_has_gained_a_label(one):
+    one.execute("CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE t AS SELECT 'sad'::mood AS m")
+    one.execute("DROP TABLE t; ALTER TYPE mood ADD VALUE 'glad' BEFORE 'sad'")
+    one.execute(undo(one, "t"))
+    assert rows(one, "SELECT m::text FROM t WHERE m > 'glad'") == [("sad",)]

@@ -415,6 +415,7 @@ def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:
             default=old.default,
             owner_id=old.owner_id,
             acl=old.acl,
+            part_oids=old.part_oids,
         )
         == old
     )
