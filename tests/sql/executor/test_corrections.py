@@ -211,6 +211,16 @@ def test_copy_does_not_skip_a_large_xid8(ddl, field):
     run_async(scenario())
 
 
+def test_recursive_query_may_begin_with_an_xid8_and_continue_with_a_function_result():
+    query = """WITH RECURSIVE r (id) AS (SELECT '0'::xid8 UNION SELECT pg_current_xact_id() FROM r)
+        SELECT count(*) FROM r"""
+
+    async def scenario():
+        return await rows(await Database().session(), query)
+
+    assert run_async(scenario()) == [(2,)]
+
+
 def test_xid8_of_an_older_definition_stays_a_bigint_that_new_definitions_match():
     view = f"VIEW v AS SELECT json_value('{2**63}', '$' RETURNING xid8)"
 

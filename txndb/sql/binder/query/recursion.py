@@ -20,7 +20,7 @@ from txndb.sql.binder.scope import BindContext, Recursion, Scope
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
-from txndb.sql.types.core import TEXT, UNKNOWN
+from txndb.sql.types.core import INT8, TEXT, UNKNOWN
 
 
 def names_itself(table: ast.CommonTable) -> bool:
@@ -128,7 +128,8 @@ def _rounds(
     places = target_places(body.left, len(types))
     for number, (own, made) in enumerate(zip(types, step.columns, strict=True), 1):
         overall = common_type([own, made.type], "UNION")
-        if overall != own:
+        is_bigint = INT8.oid in (own.oid, own.element)  # The modifier of xid8 does not restrict the values.
+        if overall != own and not (is_bigint and overall == own.base):
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH,
                 f'recursive query "{table.name}" column {number} has type {type_display(own)} in non-recursive '
