@@ -55,9 +55,13 @@ async def open_session(
         found = BUILT_IN_TEMPLATES.get(database)
     if found is None:
         raise sql_error(SqlState.INVALID_CATALOG_NAME, f'database "{database}" does not exist')
-    if found.id not in services.has_unique_oids and services.kv.version_in_use >= Since.STABLE_OIDS:
-        with ignoring_expected_errors():  # The next session tries again.
-            await _make_oids_unique(services, catalog, found.id)
+    if _must_check_oids(services, found.id, options or {}):
+        services.checking_oids.append(found.id)
+        try:
+            with ignoring_expected_errors():  # The next session tries again.
+                await _make_oids_unique(services, catalog, found.id)
+        finally:
+            services.checking_oids.remove(found.id)
     _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
     session = _new_session(services, catalog, role, found, options or {})
     if found.id not in services.swept:
@@ -70,6 +74,13 @@ async def open_session(
     _warn_of_lossy_dump(session, catalog.tracking(None))
     _warn_of_other_stems(session, catalog.tracking(None))
     return session
+
+
+def _must_check_oids(services: SqlServices, database_id: int, options: dict[str, str]) -> bool:
+    """The repair may wait for a long transaction. Meanwhile others must get in, if only to end that transaction."""
+    if database_id in services.has_unique_oids or services.kv.version_in_use < Since.STABLE_OIDS:
+        return False
+    return database_id not in services.checking_oids or options.get("application_name") == "pg_dump"
 
 
 async def _make_oids_unique(services: SqlServices, catalog: Catalog, database_id: int) -> None:

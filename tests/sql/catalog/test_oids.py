@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from tests.support.sql.aging import advance_ids
@@ -9,6 +11,7 @@ from tests.support.sql.harness import Database, error_of, outcome, rows, run_asy
 from txndb.releases.versions import Since
 from txndb.sql.catalog.id_allocator import IdAllocator
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END
+from txndb.sql.startup import open_session
 
 SCHEMA = """
     CREATE TYPE mood AS ENUM ('calm', 'sad');
@@ -119,6 +122,31 @@ def test_first_session_after_an_upgrade_resolves_the_collisions_of_computed_oids
         assert older == (shared, "CHECK ((amount > 0))")
         assert newer[1] == "CHECK ((amount < 0))"
         assert await rows(session, "SELECT count(DISTINCT oid) FROM pg_attrdef") == [(2,)]
+
+    run_async(scenario())
+
+
+def test_only_dumps_queue_behind_the_login_that_waits_to_resolve_collisions():
+    async def scenario():
+        database = Database(Since.STABLE_OIDS - 1)
+        writer = await database.session()
+        await run(writer, "CREATE TABLE credits (amount int CHECK (amount > 0))")
+        await skip_to(database, await oid_of_relation(writer, "credits") + 2**19)
+        await run(writer, "CREATE TABLE debits (amount int CHECK (amount < 0))")
+        await database.upgrade(Since.STABLE_OIDS)
+        await run(writer, "BEGIN; INSERT INTO debits VALUES (-1)")
+        first, second, dump = logins = [
+            asyncio.create_task(
+                open_session(database.services, "root", "defaultdb", {"application_name": name})
+            )
+            for name in ("psql", "psql", "pg_dump")
+        ]
+        assert (await asyncio.wait(logins, timeout=1))[0] == {second}
+        await run(writer, "COMMIT")
+        assert await rows(
+            await dump, "SELECT count(DISTINCT oid) FROM pg_constraint WHERE contype = 'c'"
+        ) == [(2,)]
+        await first
 
     run_async(scenario())
 

@@ -247,6 +247,8 @@ class SqlServices:
         """The numbers of the sessions that were open when `last_session` last wrapped around."""
         self.has_unique_oids: set[int] = set()
         """The ids of the databases that this process has checked for the colliding oids of older releases."""
+        self.checking_oids: list[int] = []
+        """The database's id for each such check that is running."""
         self.swept: set[int] = set()
         """The ids of the databases in which this process has already dropped the temporary tables left from before the
         node restarted.
