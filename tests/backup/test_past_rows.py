@@ -127,3 +127,19 @@ def test_the_clause_is_refused_where_it_cannot_apply(one, then):
     }.items():
         assert code(one, sql) == expected, sql
     one.execute("ROLLBACK")
+
+
+@pytest.mark.parametrize("sets", ["ROLLUP (2)", "GROUPING SETS ((1, 2), (1))"])
+def test_a_constant_is_null_in_the_grouping_sets_that_omit_it(one, then, sets):
+    one.execute("CREATE TABLE u (k int, label text, day date)")
+    one.execute(f"INSERT INTO u SELECT k, 'x', '2030-01-01' FROM t {then} WHERE k = 1 GROUP BY k, {sets}")
+    assert rows(one, "SELECT label FROM u ORDER BY 1") == [("x",), (None,)]
+
+
+def test_the_query_cannot_use_the_counter_that_a_sequence_had_then(one):
+    one.execute("CREATE TABLE t (k serial, v int); INSERT INTO t (v) VALUES (1)")
+    then = now(one)
+    one.execute("ALTER SEQUENCE t_k_seq RESTART 100")
+    for call in ("nextval('t_k_seq')", "setval('t_k_seq', 7)"):
+        assert code(one, f"INSERT INTO t SELECT {call} FROM t {then}") == "25006"
+    assert rows(one, f"INSERT INTO t (v) SELECT v FROM t {then} RETURNING k") == [(100,)]

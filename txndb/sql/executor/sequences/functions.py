@@ -233,6 +233,10 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
             raise CannotWaitError("a batched statement cannot wait for a change of its sequence")
         context.catalog.note(counter_keys(sequence.id))
         return sequence
+    if info.running.reads_past:  # The sequence may have another counter by now, or none.
+        raise sql_error(
+            SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a query that reads the past"
+        )
     info.running.forbid_yield()
     catalog_use = info.running.catalog_use
     return sequence if catalog_use.may_draw(sequence) else wait(catalog_use.wait_for_sequence(sequence))

@@ -222,6 +222,10 @@ class Block:
         return self.txn is None or self.writes_refused
 
     @property
+    def reads_past(self) -> bool:
+        return self.state.reads_past
+
+    @property
     def locks_reads(self) -> bool:
         """Whether queries without a locking clause lock what they read."""
         return self.txn is not None and self.state.read_mode is ReadMode.SERIALIZABLE

@@ -201,17 +201,32 @@ class PastRows:
 
 
 def _without_constants(query: ast.Query, select: ast.Select) -> tuple[ast.Query, list[ast.Target]]:
-    """Take the literals and parameters out of a select list, except those whose names other clauses may use."""
+    """Take the literals and parameters out of a select list, except those that other clauses may need."""
     clauses = nodes_in((query.order_by, select.group_by, select.distinct_on))
     used_names = {part.parts[-1] for part in clauses if isinstance(part, ast.ColumnRef)}
     targets = []
     moved = []
-    for target in select.targets:
-        if isinstance(target.expr, ast.Literal | ast.Param) and target.alias not in used_names:
+    for at, target in enumerate(select.targets):
+        is_constant = isinstance(target.expr, ast.Literal | ast.Param)
+        if is_constant and target.alias not in used_names and not _may_be_rolled_up(select, at):
             moved.append(target)
             target = replace(target, expr=ast.Literal("null", None, pos=target.pos), alias=_MOVED)
         targets.append(target)
     return replace(query, body=replace(select, targets=tuple(targets))), moved
+
+
+def _may_be_rolled_up(select: ast.Select, at: int) -> bool:
+    """Whether a grouping set may name the target with this index, which is then NULL in the other sets."""
+    follows_star = any(isinstance(target.expr, ast.Star) for target in select.targets[:at])
+    sets = tuple(item for item in select.group_by if isinstance(item, ast.GroupingSet))
+    lists = (part.items for part in nodes_in(sets) if isinstance(part, ast.GroupingSet | ast.RowExpr))
+    return any(
+        (follows_star or key.value == at + 1)
+        if isinstance(key, ast.Literal)
+        else key == select.targets[at].expr
+        for keys in lists
+        for key in keys
+    )
 
 
 def _as_today(plan: Plan, past: Catalog, today: Catalog) -> tuple[OutputColumn, ...]:
