@@ -1,10 +1,13 @@
 """What temporary and dropped objects leave behind is removed as quickly as it arises."""
 
+import pytest
+
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster import sqlnode
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.encoding.keys import SEQUENCES, prefix_end
+from txndb.errors import SqlError
 from txndb.sql.catalog.store import garbage_span
 from txndb.sql.ddl.index_data import garbage
 from txndb.txn.run import run
@@ -112,6 +115,19 @@ def test_counters_of_rolled_back_sequences_are_deleted_and_all_others_stay():
     world.wait(12)
     assert row_count(world, (SEQUENCES, prefix_end(SEQUENCES))) == 2
     assert world.at(2, "SELECT nextval('kept'), nextval('open')") == [(20, 41)]
+
+
+def test_counter_that_a_failed_restore_advanced_is_deleted():
+    world = LeaseWorld()
+    session = world.connect(1)
+    world.execute(session, "CREATE TABLE a (k serial)", "INSERT INTO a DEFAULT VALUES")
+    world.execute(session, "CREATE TABLE p (k int PRIMARY KEY)", "CREATE TABLE b AS SELECT 1 AS k")
+    [(then,)] = world.execute(session, "SELECT clock_timestamp()::text")
+    world.execute(session, "TRUNCATE a, b RESTART IDENTITY", "ALTER TABLE b ADD FOREIGN KEY (k) REFERENCES p")
+    with pytest.raises(SqlError, match="foreign key"):
+        world.execute(session, f"RESTORE TABLE a, b AS OF SYSTEM TIME '{then}'")
+    world.wait(12)
+    assert row_count(world, (SEQUENCES, prefix_end(SEQUENCES))) == 0
 
 
 def test_node_forgets_a_dropped_database_but_still_counts_its_commits():

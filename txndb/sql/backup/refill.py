@@ -122,4 +122,4 @@ async def advance_sequences(c: DdlContext, keeper: SnapshotKeeper, past: Catalog
             lead = (then.last_value - now.last_value) * new.increment
             is_ahead = lead > 0 or (lead == 0 and not now.is_called)
             if then.is_called and is_ahead and new.lowest <= then.last_value <= new.max_value:
-                await cache.set(await renew_sequence(c, new), (then.last_value, True))
+                await sequence_state(c).set(await renew_sequence(c, new), (then.last_value, True))
