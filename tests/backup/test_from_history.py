@@ -221,3 +221,10 @@ def test_a_table_comes_back_after_its_enum_has_gained_a_label(one):
     one.execute("DROP TABLE t; ALTER TYPE mood ADD VALUE 'glad' BEFORE 'sad'")
     one.execute(undo(one, "t"))
     assert rows(one, "SELECT m::text FROM t WHERE m > 'glad'") == [("sad",)]
+
+
+def test_refill_does_not_round_old_values_to_a_narrower_type(one):
+    one.execute("CREATE TABLE t AS SELECT 1.25::numeric(5, 2) AS amount")
+    then = now(one)
+    one.execute("TRUNCATE t; ALTER TABLE t ALTER amount TYPE numeric(5, 1)")
+    assert code(one, f"RESTORE TABLE t {then}") == "42804"

@@ -75,7 +75,12 @@ def _surviving_columns(c: DdlContext, past: Catalog, was: TableDesc) -> list[Col
         old = earlier.get(column.position)
         if old is None or column.hidden or column.generated is not None:
             continue
-        if old.type_oid != column.type_oid or not keeps_its_values(column_type(old), past, c.catalog):
+        may_round = column.typmod not in (-1, old.typmod) and column_type(column).category != "S"
+        if (
+            old.type_oid != column.type_oid
+            or may_round
+            or not keeps_its_values(column_type(old), past, c.catalog)
+        ):
             message = f'the type of column "{column.name}" of table "{was.name}" has changed since that time'
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, hint=_BESIDE)
         columns.append(replace(column, typmod=old.typmod))
