@@ -151,3 +151,14 @@ def test_plans_of_dropped_temporary_tables_leave_the_cache_and_others_stay():
         world.at(1, *REQUEST)
     world.wait(12)
     assert len(plans) == before + 1  # The cache still knows that the text of the INSERT writes.
+
+
+def test_copy_of_a_dropped_reference_table_leaves_the_cache():
+    world = LeaseWorld(started=1)
+    cache = world.node(1).sql.services.references
+    world.at(1, "CREATE TABLE r (k int PRIMARY KEY) TABLESPACE txndb_reference", "INSERT INTO r VALUES (1)")
+    world.at(1, "BEGIN", "TABLE r", "COMMIT")
+    assert cache.size_bytes > 0
+    world.at(1, "DROP TABLE r", "SELECT")
+    world.wait(12)
+    assert cache.size_bytes == 0

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Final
 
 from txndb.memory.budget import MemoryBudget, MemoryKind
@@ -109,6 +109,11 @@ class ReferenceCache:
             return None
         copy.used_us = self._monotonic_us()
         return copy.indexes.get(span)
+
+    def forget_dropped(self, existing_ids: Container[int]) -> None:
+        """Evict the copies of dropped tables, whose oids may be used again."""
+        for table_id in [cached_id for cached_id in self._tables if cached_id not in existing_ids]:
+            self._evict(table_id)
 
     def _replace(self, table: TableDesc, now_us: int) -> _TableCopy | None:
         """Begin an empty copy of a table in place of any older one, unless there is no room even for that."""

@@ -284,10 +284,11 @@ class SqlServices:
         return self.host.node % PROCESS_ID_NODES * (PROCESSES_MAX + 1) + self.last_session
 
     def forget_dropped(self, catalog: Catalog) -> None:
-        """Forget the plans that DDL has outdated, such as those of temporary tables, and the dropped databases."""
+        """Forget the plans that DDL has outdated, and what is known of dropped tables and databases."""
         self.plans.remove_if(
             lambda plan: not isinstance(plan, bool) and not plan.inputs.unchanged_in(catalog)
         )
+        self.references.forget_dropped(catalog.descriptors)
         database_ids = {database.id for database in catalog.tracking(None).databases()}
         self.swept &= database_ids
         self.has_unique_oids &= database_ids
