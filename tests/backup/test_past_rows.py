@@ -139,7 +139,9 @@ def test_a_constant_is_null_in_the_grouping_sets_that_omit_it(one, then, sets):
 def test_the_query_cannot_use_the_counter_that_a_sequence_had_then(one):
     one.execute("CREATE TABLE t (k serial, v int); INSERT INTO t (v) VALUES (1)")
     then = now(one)
+    assert rows(one, f"SELECT nextval('t_k_seq') FROM t {then}") == [(2,)]
     one.execute("ALTER SEQUENCE t_k_seq RESTART 100")
+    assert code(one, f"SELECT nextval('t_k_seq') FROM t {then}") == "25006"
     for call in ("nextval('t_k_seq')", "setval('t_k_seq', 7)"):
         assert code(one, f"INSERT INTO t SELECT {call} FROM t {then}") == "25006"
     assert rows(one, f"INSERT INTO t (v) SELECT v FROM t {then} RETURNING k") == [(100,)]

@@ -233,7 +233,7 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
             raise CannotWaitError("a batched statement cannot wait for a change of its sequence")
         context.catalog.note(counter_keys(sequence.id))
         return sequence
-    if info.running.reads_past:  # The sequence may have another counter by now, or none.
+    if info.running.reads_past and not info.running.catalog_use.is_unchanged_today(sequence):
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a query that reads the past"
         )

@@ -34,7 +34,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.statement_lookups import StatementLookups
 from txndb.sql.catalog.store import write_changes
 from txndb.sql.catalog.temporary import is_private
-from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys
+from txndb.sql.catalog.uses import Keys, changed_keys, counter_keys, is_harmless
 from txndb.sql.executor.executable import Executable
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.blocks import migrations, reference_tables
@@ -67,6 +67,7 @@ class CatalogUse:
 
     __slots__ = (
         "_obstacle",
+        "_present",
         "_removed_sequences",
         "_savepoints",
         "_services",
@@ -124,6 +125,8 @@ class CatalogUse:
         self._removed_sequences: dict[int, SequenceDesc] | None = None
         """The sequences whose ids have gone while the transaction ran. A running plan may still have such an id."""
         self._uncommitted_counters: dict[int, int] | None = None
+        self._present: Catalog | None = None
+        """Today's catalog, for a historical query that is no part of another transaction."""
         self.lock_wait_us = 0
         self.yield_after_us = 0
         self.locks: SchemaLocks | None = None
@@ -155,11 +158,9 @@ class CatalogUse:
             if past:
                 self._state.reads_past = True
                 lease = await leases.acquire_at(self._view)
-                lease.catalog = (
-                    await _with_present_privileges(self._services, lease.catalog)
-                    if today is None
-                    else with_privileges_of(today, lease.catalog)
-                )
+                if today is None:
+                    today = self._present = await _present_catalog(self._services)
+                lease.catalog = with_privileges_of(today, lease.catalog)
             else:
                 cached = leases.cached(age)
                 lease = (
@@ -497,6 +498,10 @@ class CatalogUse:
         self._uncommitted_counters = self._uncommitted_counters or {}
         self._uncommitted_counters[sequence.storage_id] = sequence.id
 
+    def is_unchanged_today(self, sequence: SequenceDesc) -> bool:
+        """Return whether a historical query knows that a sequence still has the same options and counter."""
+        return self._present is not None and is_harmless(sequence, self._present.descriptors.get(sequence.id))
+
     def may_draw(self, sequence: SequenceDesc) -> bool:
         """Return whether nextval or setval may use a sequence at once. Otherwise call `wait_for_sequence`."""
         self.uses_sequences = True
@@ -673,11 +678,11 @@ class CatalogUse:
             self.lease = None
 
 
-async def _with_present_privileges(services: SqlServices, past: Catalog) -> Catalog:
+async def _present_catalog(services: SqlServices) -> Catalog:
     present = CatalogUse(
         services, BlockState(may_yield=False), txn=None, snapshot=services.kv.snapshot(), savepoints=()
     )
     try:
-        return with_privileges_of(await present.tracking_catalog(), past)
+        return (await present.tracking_catalog()).tracking(None)
     finally:
         present.release()
