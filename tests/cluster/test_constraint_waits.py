@@ -252,6 +252,35 @@ def test_do_nothing_waits_for_a_key_that_is_being_taken_or_freed(first, inserted
     assert outcome_behind(other, one, "INSERT INTO tag (n) VALUES (3)") == "23505"
 
 
+@pytest.mark.parametrize("is_older", [True, False])
+def test_do_nothing_skips_a_locked_row_instead_of_deadlocking(is_older):
+    world = world_with("CREATE TABLE job (id int PRIMARY KEY)", "INSERT INTO job VALUES (1), (2)")
+    clients = list(begin(world))
+    inserter, other = clients if is_older else reversed(clients)
+    inserter.do("SELECT FROM job WHERE id = 1 FOR UPDATE")
+    other.do("SELECT FROM job WHERE id = 2 FOR UPDATE")
+    assert other.send("DELETE FROM job WHERE id = 1") == WAITS
+    assert (
+        inserter.send("INSERT INTO job VALUES (2), (3) ON CONFLICT DO NOTHING RETURNING id", within_s=4) == OK
+    )
+    assert inserter.rows == [(3,)]
+    inserter.do("COMMIT")
+    assert other.outcome() == OK
+    assert other.do("COMMIT", "DELETE FROM job RETURNING id") == [(2,), (3,)]
+
+
+def test_do_nothing_sees_a_deletion_that_commits_after_it_has_given_way():
+    world = world_with("CREATE TABLE job (id int PRIMARY KEY)", "INSERT INTO job VALUES (1), (2)")
+    inserter, other = begin(world)
+    ensure = "INSERT INTO job VALUES (2) ON CONFLICT DO NOTHING RETURNING id"
+    inserter.do("SELECT pg_advisory_lock(1)")
+    assert other.send("DELETE FROM job WHERE id = 2", "SELECT pg_advisory_lock(1)", "COMMIT") == WAITS
+    assert (inserter.send(ensure, within_s=4), inserter.rows) == (OK, [])
+    inserter.do("SELECT pg_advisory_unlock(1)")
+    assert other.outcome() == OK
+    assert inserter.do(ensure, "COMMIT", "TABLE job") == [(1,), (2,)]
+
+
 @pytest.mark.parametrize("schema", CHILDREN)
 def test_deleting_a_parent_locks_only_its_own_children(schema):
     one, other = begin(world_with(*PARENTS, *CHILDREN[schema], TWO_CHILDREN))

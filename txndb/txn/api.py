@@ -97,6 +97,8 @@ class LockWaits:
     """The ages of the last DDL transactions that have had to wait for this one's use of the catalog (rule D2)."""
     locks_catalog = False
     """Whether this is DDL that holds the catalog's version row."""
+    give_way: Callable[[], None] | None = None
+    """Ends the present wait without an error, if the statement can do without that lock in a deadlock."""
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""

@@ -117,6 +117,8 @@ class SessionState(msgspec.Struct, kw_only=True):
     is_walsender: bool = False
     changes_schema: bool = False
     """Whether the transaction has changed a permanent object, or holds a metadata lock."""
+    can_give_way: bool = False
+    """Whether its wait for a row can end without an error."""
 
 
 class RowLocks(msgspec.Struct, frozen=True):
@@ -222,13 +224,15 @@ class ClusterActivity(msgspec.Struct):
         Wound-wait breaks every cycle, unless it has a wait for an advisory lock or a READ COMMITTED wait for a row. The
         victim is the transaction that began last among the latter, or else the advisory waiter with the highest process
         id. Nodes of older releases choose the same victims. But a migration that waits for a row is chosen before them,
-        and a cycle through a request for a metadata lock is left to `deadlocked_users` (rule Y6).
+        and a cycle through a request for a metadata lock is left to `deadlocked_users` (rule Y6). A wait that can end
+        without an error goes first of all.
         """
         waits = replace(
             self, metadata_waits=[wait for wait in self.metadata_waits if not wait.is_request]
         ).waits()
         by_attempt = sorted(self.by_attempt().items(), reverse=True)
-        candidates = [one.process_id for _, one in by_attempt if one.changes_schema and one.asking]
+        candidates = [session.process_id for _, session in by_attempt if session.can_give_way]
+        candidates += [one.process_id for _, one in by_attempt if one.changes_schema and one.asking]
         candidates += [one.process_id for _, one in by_attempt if one.no_wound and one.asking]
         candidates += sorted((one.process_id for one in self.sessions if one.wants), reverse=True)
         shut_out = {wait.attempt for wait in self.metadata_waits if not wait.is_request}

@@ -1,13 +1,15 @@
 """Locks unique keys for ON CONFLICT DO NOTHING below SERIALIZABLE, where a skipped row keeps no lock.
 
 An existing key is still read under a lock, so that the statement waits for a transaction that is freeing it. That lock
-is released before the statement waits for another.
+is released before the statement waits for another. Its holder may also have only locked the row, for which PostgreSQL
+would not wait. So in a deadlock at READ COMMITTED, the statement goes before the holder, and takes the key as existing.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain
 
 from txndb.txn.api import Lock, Txn
@@ -44,9 +46,25 @@ async def _lock_in_order(txn: Txn, rows: KeysByRow) -> dict[bytes, bytes]:
     for lock in (Lock.SHARED, Lock.EXCLUSIVE):  # Skipping a row must not wait for its readers.
         mark = txn.lock_mark()
         for key in rows[0]:
-            (value,) = await txn.get([key], lock)
+            value = await _read_or_give_way(txn, key, lock)
             if value is not None or lock is Lock.SHARED:
                 await txn.downgrade_locks(mark)
             if value is not None:
                 return {key: value}
     return {}
+
+
+async def _read_or_give_way(txn: Txn, key: bytes, lock: Lock) -> bytes | None:
+    if txn.snapshot is None and await txn.unlocked_view().get([key]) != [None]:
+        try:
+            async with asyncio.timeout(None) as wait:
+                txn.waits.give_way = partial(wait.reschedule, 0)
+                return (await txn.get([key], lock))[0]
+        except TimeoutError:
+            if not wait.expired():
+                raise
+        finally:
+            txn.waits.give_way = None
+        if (committed := (await txn.unlocked_view().get([key]))[0]) is not None:
+            return committed
+    return (await txn.get([key], lock))[0]

@@ -128,6 +128,7 @@ class BackendStatus:
             report.age = txn.age[0]
             report.no_wound = txn.no_wound
             report.changes_schema = txn.waits.has_metadata_lock or (txn.no_wound and txn.waits.changes_schema)
+            report.can_give_way = txn.waits.give_way is not None
             report.asking = txn.waits.pending_request
             report.blocked_ddl_ages = txn.waits.blocked_ddl_ages
             report.blocked_ddl_age = (0, *report.blocked_ddl_ages)[-1]
@@ -156,7 +157,7 @@ class BackendStatus:
             return None
         waits = txn.waits
         if waits.pending_request and (txn.no_wound or waits.has_metadata_lock):
-            return PatientWait(txn.attempt_id, waits.pending_request)
+            return PatientWait(txn.attempt_id, waits.pending_request, waits.give_way)
         if waits.is_shut_out and waits.has_metadata_lock:  # Two owners of locks may wait for each other.
             return PatientWait(txn.attempt_id, 0)
         return None

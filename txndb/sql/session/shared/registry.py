@@ -44,6 +44,7 @@ class PatientWait(NamedTuple):
     """The waiting attempt, or nothing for an advisory lock."""
     number: int
     """The number of its request, or 0 if it is shut out by a metadata lock."""
+    give_way: Callable[[], None] | None = None
 
     @property
     def wanted(self) -> str:
@@ -159,6 +160,9 @@ class Sessions:
         blocking = survey.waits()
         for session, request in waiting.items():
             if session.process_id in victims and session.patient_wait() == request:
+                if request.give_way is not None:
+                    request.give_way()
+                    continue
                 blockers = ", ".join(map(str, blocking[session.process_id]))
                 wanted = request.wanted
                 detail = f"Process {session.process_id} waits for {wanted}; blocked by process {blockers}."
