@@ -5,6 +5,7 @@ from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.lifetime import lifetime_metrics
 from txndb.cluster.options import FirstCounters
 from txndb.primitives.ids import PROCESSES_MAX
+from txndb.primitives.metric_labels import labeled
 from txndb.ranges.descriptor import SEQUENCE_MAX
 from txndb.releases.versions import Since
 from txndb.sim.aging import AGED_COUNTERS
@@ -30,7 +31,7 @@ def test_metric_shows_that_an_older_cluster_runs_short_of_replica_ids(monkeypatc
     begin_with(monkeypatch, FirstCounters(replica_sequence=3000))
     world = LeaseWorld(started=1, binary_version=Since.LONG_REPLICA_IDS - 1)
     alerts = [name for name, share in lifetime_metrics(world.node(1)).items() if share > 0.5]
-    assert alerts == ['txndb_lifetime_used_ratio{supply="replica_ids"}']
+    assert alerts == [labeled("txndb_lifetime_used_ratio", supply="replica_ids")]
 
 
 def test_process_ids_wrap_around_without_giving_a_session_the_temporary_tables_of_another():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.cluster.role import NodeRole
+from txndb.primitives.metric_labels import labeled
 from txndb.ranges.descriptor import NODE_ID_MAX, sequence_max
 from txndb.storage.raftlog.format import RANGE_ID_MAX, SEGMENT_MAX
 
@@ -22,4 +23,4 @@ def lifetime_metrics(node: NodeRole) -> dict[str, float]:
         "log_segments": node.store.log.floor / SEGMENT_MAX,
         "tombstones": node.store.log.tombstone_count / TOMBSTONES_MAX,
     }
-    return {f'txndb_lifetime_used_ratio{{supply="{name}"}}': share for name, share in shares.items()}
+    return {labeled("txndb_lifetime_used_ratio", supply=name): share for name, share in shares.items()}
