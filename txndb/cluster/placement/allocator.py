@@ -155,6 +155,7 @@ def choose_change(
                 view.live,
                 penalty(_other_voters(voters, view), zone),
                 -view.disk.pressure(),
+                any(meets(view.locality, demands) for demands in zone.lease_preferences),
                 -view.replicas,
             ),
         )
