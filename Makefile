@@ -39,7 +39,7 @@ files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | so
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-slow test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -67,6 +67,9 @@ test-slow: $(STAMP)
 	$(PYTEST) -m '$(SLOW) and not (alone or $(LIVE))' $(PYTEST_ARGS)
 	$(MAKE) test-alone
 
+test-aged: $(STAMP)
+	$(PYTEST) --aged tests/sql -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
+
 # These tests load the machine, so no other worker runs beside them.
 test-alone: $(STAMP)
 	$(PYTEST) -m alone $(PYTEST_ARGS) -n 0 $(call files_marked,alone)
@@ -81,7 +84,6 @@ test-live: $(STAMP)
 release-check: $(STAMP)
 	$(PYTEST) -m 'breadth and not fuzz' $(PYTEST_ARGS)
 	$(PYTEST) -m 'recorded and not live_postgres' --postgres=check $(PYTEST_ARGS)
-	$(PYTEST) --aged tests/sql -m 'not (slow or $(LIVE))' $(PYTEST_ARGS)
 	$(MAKE) fuzz EXAMPLES=30 FUZZ_ARGS="--hypothesis-seed=1 -n 2 --dist worksteal"
 	$(MAKE) sim SIM_ARGS="--seeds 31-100 --seconds 4 --jobs 2"
 

@@ -394,7 +394,7 @@ def test_d9_name_looked_up_after_a_catalog_lease_renewal_is_checked_for_conflict
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
     for number in (1, 2, 3):
         world.at(number, "SELECT k FROM t")
-    allocate = DdlContext.new_ids
+    allocate = DdlContext.new_storage_ids
     gate: Any = world.loop.create_future()
     calls: list[int] = []
 
@@ -404,7 +404,7 @@ def test_d9_name_looked_up_after_a_catalog_lease_renewal_is_checked_for_conflict
             await gate
         return await allocate(c, count)
 
-    monkeypatch.setattr(DdlContext, "new_ids", late)
+    monkeypatch.setattr(DdlContext, "new_storage_ids", late)
     first = world.start(world.connect(1).execute("CREATE TABLE u (k INT PRIMARY KEY, a INT)"))
     world.wait(0.1)
     assert len(calls) == 1
