@@ -2,6 +2,10 @@
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.sql.aging import advance_ids
+from txndb.primitives.ids import make_timestamp
+from txndb.ranges import api
+from txndb.ranges.replica import Replica
+from txndb.sql.catalog.descriptors import FIRST_USER_ID
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END
 
 
@@ -42,3 +46,16 @@ def test_oids_rise_across_nodes_in_a_later_epoch_and_no_node_keeps_those_of_an_e
             oids.append(create(world, node, names[-1]))
         assert oids == sorted(set(oids))
     assert [world.at(3, f"SELECT name FROM {name}")[0][0] for name in names] == names
+
+
+def test_oids_are_found_while_the_gc_threshold_keeps_moving(monkeypatch):
+    def handle_after_collection(replica, request, handle):
+        if isinstance(request, api.SnapshotGet | api.SnapshotScan):
+            replica.state.gc_threshold += make_timestamp(1)
+        return handle_request(replica, request, handle)
+
+    world = LeaseWorld(started=1)
+    end_epoch(world, 0)
+    handle_request = Replica.handle
+    monkeypatch.setattr(Replica, "handle", handle_after_collection)
+    assert create(world, 1, "t") == FIRST_USER_ID

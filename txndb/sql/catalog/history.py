@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from typing import Final, NamedTuple
 
 import msgspec
@@ -45,10 +45,20 @@ async def descriptor_versions(view: Snapshot, since: Timestamp) -> AsyncIterator
             until, successor = Timestamp(written_at), descriptor
 
 
-async def ids_in_history(view: Snapshot, ids: range, since: Timestamp) -> set[int]:
-    """Return those of the ids that had a descriptor at any time from `since` to the view's timestamp."""
-    pages = view.history(descriptor_key(ids.start), descriptor_key(ids.stop), Period(since, whole=True))
-    return {id_in_key(key) async for page in pages for key, _, _ in _decode_page(page)}
+async def ids_in_history(view: Snapshot, ids: range, since: Timestamp) -> tuple[Container[int], Timestamp]:
+    """Return those of the ids that had a descriptor at any readable time from `since` on, and the first such time.
+
+    Each probe is the read itself, because the GC threshold may move during the search.
+    """
+    seen: Container[int] = ids
+
+    async def read(at: Timestamp) -> None:
+        nonlocal seen
+        pages = view.history(descriptor_key(ids.start), descriptor_key(ids.stop), Period(at, whole=True))
+        seen = {id_in_key(key) async for page in pages for key, _, _ in _decode_page(page)}
+
+    earliest = await _earliest_readable(read, since, view.fix())
+    return seen, earliest
 
 
 async def history_start(kv: KV, now: Timestamp) -> Timestamp:
@@ -58,15 +68,17 @@ async def history_start(kv: KV, now: Timestamp) -> Timestamp:
     """
     retention_us = kv.limits.versions_us
     low = max(1, now - make_timestamp(retention_us - retention_us // _MARGIN_DIVISOR))
-    return await earliest_readable(kv, VERSION_KEY, low, now)
+    return await _earliest_readable(lambda at: kv.snapshot(at).get([VERSION_KEY]), low, now)
 
 
-async def earliest_readable(kv: KV, key: bytes, low: int, high: int) -> Timestamp:
-    """Return the first timestamp from `low` to `high` that is not below the GC threshold of a key's range."""
+async def _earliest_readable(
+    read: Callable[[Timestamp], Awaitable[object]], low: int, high: int
+) -> Timestamp:
+    """Return the first timestamp from `low` to `high` that is not too old for `read`."""
     probe = low
     while low < high:
         try:
-            await kv.snapshot(Timestamp(probe)).get([key])
+            await read(Timestamp(probe))
             high = probe
         except SnapshotTooOldError:
             low = probe + 1

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from txndb.encoding.keys import SEQUENCES, prefix_end
-from txndb.errors import SnapshotTooOldError
 from txndb.primitives.ids import Timestamp
 from txndb.sql.catalog.descriptors import decode_descriptor
-from txndb.sql.catalog.history import earliest_readable, ids_in_history
+from txndb.sql.catalog.history import ids_in_history
 from txndb.sql.catalog.oids import EPOCH_IDS, OID_END, oid_of
 from txndb.sql.catalog.renumber import ids_in
 from txndb.sql.catalog.store import descriptor_key, garbage_span, id_in_key, parse_garbage_key
@@ -56,15 +55,6 @@ class UsedOids:
         candidates = [candidate for candidate in block if oid_of(candidate) not in self._mentioned]
         if not candidates:
             return []
-        visible = await self._in_history(range(oid_of(block.start), oid_of(block.stop)))
+        oids = range(oid_of(block.start), oid_of(block.stop))
+        visible, self._history_start = await ids_in_history(self._kv.snapshot(), oids, self._history_start)
         return [candidate for candidate in candidates if oid_of(candidate) not in visible]
-
-    async def _in_history(self, oids: range) -> Container[int]:
-        """Return those of the oids whose descriptors may still be read."""
-        view = self._kv.snapshot()
-        key = descriptor_key(oids.start)
-        self._history_start = await earliest_readable(self._kv, key, self._history_start, view.fix())
-        try:
-            return await ids_in_history(view, oids, self._history_start)
-        except SnapshotTooOldError:  # The threshold has just moved, or is higher in the next range.
-            return oids
