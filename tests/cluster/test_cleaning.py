@@ -162,3 +162,14 @@ def test_copy_of_a_dropped_reference_table_leaves_the_cache():
     world.at(1, "DROP TABLE r", "SELECT")
     world.wait(12)
     assert cache.size_bytes == 0
+
+
+def test_temporary_tables_of_a_removed_node_go_before_the_next_round_of_collection(monkeypatch):
+    monkeypatch.setattr(BackgroundTasks, "_collect", lambda self: None)
+    world = PlaceWorld(4)
+    world.execute(world.connect(4), "CREATE TEMP TABLE basket ()")
+    world.hosts[3].kill()
+    world.sql("ALTER NODE 4 DECOMMISSION")
+    world.until(world.node(1).placement.keeper.refused)
+    world.wait(2)
+    assert world.sql("CREATE TABLE later ()", "SELECT FROM pg_class WHERE relname = 'basket'") == []

@@ -116,7 +116,7 @@ class SqlNode:
             monotonic_us=time.monotonic_us,
         )
         self.services.last_session = node.options.first_counters.session - 1
-        self._sweep_due_us = 0
+        self._sweep_due_us = self._removed_count = 0
         self.creator_mode = ""
         """The compatibility mode in which a new cluster's databases are created, if it is not the node's own."""
         search_worker = cache(lambda: node.env.open_worker("txndb-patterns"))
@@ -333,14 +333,24 @@ class SqlNode:
             await self.services.scheduler.in_background(work)
             await migrate_definitions(self.services, self._node.env.event)
             await self._split_buckets()
-            if removed := self._removed_nodes():
-                members = {member.node for member in self._node.all_members()}.difference(removed)
-                with best_effort():  # The next round tries again.
-                    await sweep_removed_nodes(self.services, removed, members)
+            await self._sweep_removed_nodes()
         except (RetryError, UnavailableError, DiskFullError) as error:
             self._node.env.event(f"could not garbage-collect dropped tables, will retry: {error.message}")
         finally:
             self._collecting = False
+
+    async def _sweep_removed_nodes(self) -> None:
+        if removed := self._removed_nodes():
+            members = {member.node for member in self._node.all_members()}.difference(removed)
+            with best_effort():  # The next round of garbage collection tries again.
+                await sweep_removed_nodes(self.services, removed, members)
+
+    def _notice_removed_nodes(self) -> None:
+        """Drop a node's temporary objects as soon as it has been removed."""
+        if (count := len(self._removed_nodes())) != self._removed_count:
+            self._removed_count = count
+            if any(replica.range_id == 1 for replica in self._node.store.leaders()):
+                self._node.spawn(self._sweep_removed_nodes(), "removed nodes")
 
     async def _split_buckets(self) -> None:
         """Split hash-sharded indexes and groups at their buckets, in case the node that created one has failed to."""
@@ -407,6 +417,7 @@ class SqlNode:
         self.services.ordered_sequences.on_time()
         self._sweep()
         if self._started:
+            self._notice_removed_nodes()
             self.statistics.on_time()
             self.columnar.on_time()
             self.adopter.on_time()

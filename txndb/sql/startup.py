@@ -166,8 +166,8 @@ async def sweep_removed_nodes(
     services: SqlServices, removed: Collection[int], members: Collection[int]
 ) -> None:
     """Drop the temporary objects of nodes that will never start again."""
-    with reading(services, None) as block:
-        catalog = (await block.catalog_use.catalog_for()).tracking(None)
+    # This node's lease may not show another node's newest temporary objects (rule D12).
+    catalog = (await services.leases.acquire_at(services.kv.snapshot())).catalog
     for database in catalog.databases():
         if names := schemas_of_removed_nodes(catalog, database.id, removed, members):
             session = await open_maintenance_session(services, "temporary objects", database_id=database.id)
