@@ -225,6 +225,7 @@ class Replica:
         """The actions for the store to carry out, in order. It takes them after each call to the replica."""
         self.proposed_bytes = 0
         self.is_sending_snapshot = False
+        self.pace_until_us = 0
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8), or 0 for no limit."""
         self.lease_time = ProcessorTime(clock.source)
@@ -316,7 +317,12 @@ class Replica:
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
         self.proposed_bytes += len(data)
-        if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
+        if (
+            self.pace_bytes_per_s
+            and now_us < self.pace_until_us
+            and self.leaseholder is not None
+            and brings_data(command)
+        ):
             pause_us = len(data) * 1_000_000 // self.pace_bytes_per_s
             self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)
         disk_bytes = ENTRY_COPIES * len(data) + ENGINE_COPIES * excess_bytes

@@ -107,6 +107,23 @@ def test_writes_are_throttled_so_that_a_raft_snapshot_need_not_be_resent(monkeyp
     assert world.node(1).placement.sender.sent_bytes < 1.2 * incoming.size_bytes
 
 
+def test_writes_are_not_throttled_for_a_raft_snapshot_whose_answer_is_lost(monkeypatch):
+    async def send_in_vain(to, header, chunks):
+        async for _ in chunks:
+            pass
+        await world.loop.create_future()
+
+    world = start_adding_replica(raft=RaftOptions(keep_bytes=200))
+    monkeypatch.setattr(world.node(1), "send_snapshot", send_in_vain)
+    replica = world.node(1).store.slots[TABLES_RANGE].replica
+    write = "UPDATE t SET v = v WHERE k = 1"
+    world.until(lambda: world.sql(write) or replica.pace_bytes_per_s, step_s=0.01)
+    world.wait(3)
+    began_us = world.loop.now_us
+    world.sql(*[write] * 4)
+    assert replica.is_sending_snapshot and world.loop.now_us - began_us < 500_000
+
+
 def test_raft_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
     asked = []
 

@@ -5,6 +5,7 @@ Invariants:
 1. The end of every accepted snapshot request is reported to Raft, however it ended, because Raft waits for that.
 2. The entries written during a transfer must fit in the log that the leader retains, so that the follower can catch up
    from the snapshot. Once they fill half of it, the snapshot runs at full speed and writes are throttled increasingly.
+   The throttle lapses while the stream stands still, because its receiver may have failed.
 """
 
 from __future__ import annotations
@@ -30,6 +31,9 @@ RESUMED_CHUNKS_MIN = 8
 """A broken stream is resumed only if it has at least this many chunks. A shorter one starts over."""
 ROOM_S: Final = 10
 """During a snapshot, writes are throttled to a rate that would take this long to fill the remaining retained log."""
+STANDSTILL_S_MIN: Final = 2.0
+STANDSTILL_CHUNKS: Final = 4
+"""A stream stands still after the time of this many of its slowest chunks."""
 
 
 class SnapshotSender:
@@ -134,6 +138,7 @@ class SnapshotSender:
         loop = asyncio.get_running_loop()
         retained_bytes = self._node.options.raft.keep_bytes
         message = outgoing.head.message
+        standstill_s = STANDSTILL_S_MIN
         async for chunk in outgoing.chunks():
             if replica.raft.term != message.term or not _is_due(replica, message.to):
                 raise UnavailableError(
@@ -145,10 +150,12 @@ class SnapshotSender:
                 self._stream_timeout.reschedule(began_s + STALL_S)
             yield chunk
             self.sent_bytes += len(chunk)
+            standstill_s = max(standstill_s, STANDSTILL_CHUNKS * (loop.time() - began_s))
             # The last quarter is left for the log's overhead on each entry.
             room_bytes = retained_bytes * 3 // 4 - (replica.proposed_bytes - proposed)
             if room_bytes < retained_bytes // 4:
                 replica.pace_bytes_per_s = max(1, room_bytes // ROOM_S)
+                replica.pace_until_us = self._node.env.time.monotonic_us() + round(standstill_s * 1e6)
             else:
                 await asyncio.sleep(
                     began_s + len(chunk) / self._node.policy.settings.snapshot_rate - loop.time()
