@@ -278,3 +278,23 @@ def test_padded_invalid_input_stays_invalid(text, type_name):
         return await rows(session, f"SELECT pg_input_is_valid(rpad('{text}', 600), '{type_name}')")
 
     assert run_async(scenario()) == [(False,)]
+
+
+def test_check_of_a_moved_row_waits_for_the_cascades_if_set_default_has_rewritten_it_unchanged():
+    script = """
+        CREATE TABLE t (id int PRIMARY KEY, h int DEFAULT 2, r int) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF t FOR VALUES FROM (MINVALUE) TO (5);
+        CREATE TABLE high PARTITION OF t FOR VALUES FROM (5) TO (MAXVALUE);
+        INSERT INTO t VALUES (2, 2, NULL), (4, 2, NULL), (6, 2, 8), (8, 2, NULL);
+        ALTER TABLE t ADD FOREIGN KEY (h) REFERENCES t ON UPDATE SET DEFAULT;
+        ALTER TABLE t ADD FOREIGN KEY (r) REFERENCES t ON UPDATE CASCADE
+    """
+
+    async def scenario():
+        session = await Database().session()
+        assert not (await outcome(session, script)).error
+        await rows(session, "UPDATE t SET id = id - 2")
+        assert await rows(session, "SELECT id, r FROM t WHERE r IS NOT NULL") == [(4, 6)]
+        assert (await outcome(session, "UPDATE t SET id = id - 2, r = 99")).error == "23503"
+
+    run_async(scenario())

@@ -118,6 +118,7 @@ class StatementState:
         "locked_parents",
         "locks_all_reads",
         "may_restart",
+        "reset_values",
         "restarts",
         "rows",
         "takes_arrow",
@@ -149,6 +150,8 @@ class StatementState:
         """
         self.locked_parents: set[bytes] | None = None
         """Stored keys that the statement's foreign key checks have already found and locked."""
+        self.reset_values: dict[int, Row] | None = None
+        """By the id of a foreign key, the values of the children that its SET DEFAULT has updated without a change."""
         self.restarts = 0
         """How often the statement has restarted with a new snapshot at READ COMMITTED (rule K11)."""
         self.may_restart = False
@@ -217,7 +220,7 @@ class ExecContext:
         self.release_shared()
         self.working.clear()
         self.changed = None
-        self.work.triggers = None
+        self.work.triggers = self.work.reset_values = None
         self.work.restarts += 1
 
     def holding(self) -> MemoryAccount:

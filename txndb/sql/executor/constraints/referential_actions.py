@@ -222,6 +222,10 @@ class ReferentialAction:
                 if statement.row_at_a_time and not self._are_unchanged(rows, x):
                     raise modified_by_trigger("updated or deleted")
             await statement.run_referential_action(rows, x)
+            if self.kind == SET_DEFAULT and rows and self._are_unchanged(rows[:1], x):
+                desc = self.reference.desc
+                values = tuple(rows[0][position] for position in desc.columns)
+                x.work.reset_values = (x.work.reset_values or {}) | {desc.id: values}
 
     def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
         """Whether child rows are still as they were read. The trigger of an earlier row may have changed them."""

@@ -123,7 +123,11 @@ class RowChecks:
         return PendingCheck(constraint_id, self._codec.table.id, tuple(map(self._codec.key_of, rows)))
 
     def _is_outdated(self, row: Row, x: ExecContext) -> bool:
-        """Whether a row that the statement wrote has been updated or deleted since."""
+        """Whether a row that the statement wrote has been updated or deleted since, if only to the same values."""
+        if reset := x.work.reset_values:
+            for desc in self._foreign_keys:
+                if reset.get(desc.parent_id or desc.id) == tuple(row[position] for position in desc.columns):
+                    return True
         written = self._codec.encode(row)
         key = self._codec.key_of(row)
         return txn_of(x).buffered([key]).get(key, written) != written
