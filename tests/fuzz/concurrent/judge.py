@@ -80,7 +80,23 @@ def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
         ]
         if divided != compared and not _compare(oracle, script, divided).failure:
             verdict = Verdict(MIGRATED)
+    if verdict.failure and any("REFERENCES items (u)" in sql for sql in (*script.tables, *script.extras)):
+        delayed = list(map(_with_late_key_change, compared))
+        if delayed != compared and not _compare(oracle, script, delayed).failure:
+            verdict = Verdict(RESTARTED)
     return replace(verdict, conflicts=tuple(causes))
+
+
+def _with_late_key_change(transaction: list[Event]) -> list[Event]:
+    """Let a change of the primary key run as late as its commit. Only PostgreSQL makes another key's children wait."""
+    for at, event in enumerate(transaction):
+        if event.step.sql.startswith("UPDATE items SET k ="):
+            end_us = transaction[-1].start_us
+            return [
+                *transaction[:at],
+                *(replace(late, end_us=max(late.end_us, end_us)) for late in transaction[at:]),
+            ]
+    return transaction
 
 
 def _with_queries_apart(script: Script, history: History, transaction: list[Event]) -> Iterator[list[Event]]:
