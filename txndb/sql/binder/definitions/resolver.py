@@ -40,8 +40,8 @@ from txndb.sql.types.core import SqlType, type_owner
 T = TypeVar("T")
 POSITION_SHIFT: Final = 32
 _BY_NAME: Final = ("regclass", "regrole", "regnamespace")
-"""The reg* types whose constants are stored by name instead of by id. Indexes, roles and schemas are outside the
-dependency graph, and an index gets a new id when it is rebuilt.
+"""The reg* types whose constants also store a name, which applies if their object is dropped. Indexes, roles and
+schemas are outside the dependency graph. Before cluster version 19, only the name is stored.
 """
 OWN_TABLE: Final = ""
 """Stands in for a FROM item's number in references to the table that owns a definition, such as a CHECK.

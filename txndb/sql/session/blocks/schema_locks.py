@@ -38,7 +38,7 @@ class SchemaLocks:
         self.keys = NO_KEYS
         """The keys of the metadata lock. They include those that it has given up waiting for."""
         self._precautions = NO_KEYS
-        """Those of `keys` that only guard against a deadlock over single rows. They lapse while the session is idle."""
+        """The keys that are locked only to prevent deadlocks. The node releases them if the session stays idle."""
         self.excludes_writers = False
         """Whether its DDL ran with `PostgresVersion.migrations_exclude_writers`."""
         self._queued_references: frozenset[int] = frozenset()
