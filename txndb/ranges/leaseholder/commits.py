@@ -52,8 +52,9 @@ def on_one_phase(parts: Parts, request: api.OnePhase, handle: Handle) -> Reply:
     if commit_ts > request.not_after:
         if parts.locking.park_until_recalled(attempt, handle, request):
             return DEFERRED
-        parts.locking.end(entry)
-        return api.Wounded(reasons.PAST_VALIDITY, request.anchor)
+        refusal = api.Wounded(reasons.PAST_VALIDITY, request.anchor)
+        parts.locking.end_refused(entry, refusal)
+        return refusal
     command = OnePhaseCommand(
         term=parts.proposals.term,
         generation=parts.state.descriptor.generation,
@@ -195,8 +196,9 @@ def _find_entry(parts: Parts, request: api.CommitRequest, handle: Handle) -> Loc
         return api.Wounded(reasons.BEING_RESOLVED)
     if entry.state is EntryState.ACTIVE:
         if parts.state.too_old(attempt):  # The command would be rejected when it applies (M6).
-            parts.locking.end_refused(entry)
-            return api.Wounded(reasons.OUTLIVED_RETENTION)
+            refusal = api.Wounded(reasons.OUTLIVED_RETENTION)
+            parts.locking.end_refused(entry, refusal)
+            return refusal
         return entry
     if isinstance(request, api.Prepare) and _accepts_another_part(parts, entry):
         if request.parallel or request.unlocked:
@@ -229,12 +231,12 @@ def complete_prepare(parts: Parts, proposal: Proposal, effect: Effect) -> None:
         entry.writes.update(dict.fromkeys(map(api.key_of, effect.part)))
         parts.proposals.respond(proposal, api.Prepared(proposal.command.bound))
         return
+    refusal = api.Wounded(reasons.OUTLIVED_RETENTION if effect.outcome is None else reasons.RECOVERED)
     if entry.attempt in parts.state.prepares:
         entry.state = EntryState.PREPARED  # Its earlier parts stay prepared until recovery ends them (M7).
     else:
-        parts.locking.end_refused(entry)
-    reason = reasons.OUTLIVED_RETENTION if effect.outcome is None else reasons.RECOVERED
-    parts.proposals.respond(proposal, api.Wounded(reason))
+        parts.locking.end_refused(entry, refusal)
+    parts.proposals.respond(proposal, refusal)
 
 
 def complete_fix_bound(parts: Parts, proposal: Proposal, effect: Effect) -> None:

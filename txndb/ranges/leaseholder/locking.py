@@ -184,9 +184,14 @@ class Locking:
         else:
             self._recalls.recall(entry, Purpose.DROP, partial(self.drop, entry))
 
-    def end_refused(self, entry: LockEntry) -> None:
-        """End an entry whose commit the log has refused for good. If it could come back, its gateway ends it (Y2)."""
+    def end_refused(self, entry: LockEntry, refusal: api.Wounded | None = None) -> None:
+        """End an entry whose commit is refused for good. If it could come back, its gateway ends it (Y2).
+
+        Further copies of the commit request get the same `refusal`.
+        """
         if self._locks.may_take(entry):
+            if refusal is not None:
+                self._locks.note_loss(entry, refusal)
             self.end(entry)
         else:
             self._locks.reactivate(entry)
