@@ -359,3 +359,32 @@ def test_refused_transactions_do_not_use_up_their_tenants_cpu_limit(tenants):
         tenants.start(retry(session))
     tenants.world.wait(2)
     assert tenants.rates(3).get("ann", 0) > 3
+
+
+def test_waiting_migration_does_not_use_up_the_cpu_limit_of_the_transaction_that_it_waits_for(tenants):
+    tenants.admin("ALTER TABLE t OWNER TO ann", "ALTER ROLE ann SET txndb.cpu_limit = 3")
+    writer, migrator = tenants.sessions("ann", 2)
+    tenants.ask(writer, "BEGIN ISOLATION LEVEL READ COMMITTED", ADD.format(1))
+    migration = tenants.start(migrator.execute("ALTER TABLE t ADD w int"))
+    tenants.world.wait(3)
+    update = tenants.start(writer.execute(ADD.format(2)))
+    tenants.world.wait(15)
+    assert update.done() and not migration.done()
+    assert tenants.ask(writer, "COMMIT") == ["COMMIT"]
+    assert tenants.outcome(migration) == "ALTER TABLE"
+
+
+def test_flow_that_polls_does_not_starve_its_tenants_queue(tenants):
+    tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 3")
+    (session,) = tenants.sessions("ann")
+    tenants.ask(session, SCAN)
+
+    async def poll():
+        for _ in range(1000):
+            await asyncio.sleep(0.02)
+
+    tenants.start(tenants.scheduler.run_for(session.context.flow.tenant, poll))
+    tenants.world.wait(2)
+    query = tenants.start(session.execute(SCAN))
+    tenants.world.wait(10)
+    assert query.done()

@@ -3,8 +3,8 @@
 A *flow* is work such as a statement or a background task. It runs in *steps*, from one suspension of its coroutine to
 the next, and each step's time is charged to its tenant. Each *turn* (iteration) of the event loop has a time budget,
 its *slice*. Once that is spent, flows wait for a later turn, either before their first step or when they voluntarily
-yield to the loop. A flow that is woken by a reply or a granted lock continues at once. Raft, leases and timers are not
-flows, so they run in every turn.
+yield to the loop. A flow that is woken by a reply or a granted lock continues at once, unless such steps keep its
+tenant over its limit. Raft, leases and timers are not flows, so they run in every turn.
 
 Tenants are served in order of their virtual time, which is their processor time divided by their weight (start-time
 fair queueing). Within a tenant, transactions that hold locks go first. Background work is a tenant of low weight.
@@ -50,6 +50,8 @@ CREDIT_US: Final = 5_000
 """A tenant of the default weight that has been idle may run this long ahead of those that wait."""
 BURST_US: Final = 100_000
 """A tenant with a CPU limit may accumulate unused allowance for this long, and then spend it in a burst."""
+POSTPONED_US_MAX: Final = 1_000_000
+"""Steps that pass the queue of a tenant with a CPU limit may postpone its next flow by this long."""
 LOCK_HOLDERS_FACTOR: Final = 8
 """Within a tenant, flows that hold locks get at most this many times the CPU time of its other flows, so that those do
 not starve.
@@ -88,6 +90,8 @@ class Tenant:
         self.virtual_time = 0.0
         self.allowed_us = 0
         """The earliest time at which the tenant's processor limit allows another step."""
+        self.postponed_us = 0
+        """How far `allowed_us` has advanced while the tenant's queues have stood still."""
         self.lock_holders: deque[Flow] = deque()
         self.others: deque[Flow] = deque()
         self.lead_us = 0
@@ -272,7 +276,11 @@ class Scheduler:
         tenant.virtual_time = began + cost_us / share.weight
         if share.limit_percent:
             allowed_us = max(tenant.allowed_us, now_us - BURST_US)
-            tenant.allowed_us = allowed_us + cost_us * 100 // share.limit_percent
+            delay_us = cost_us * 100 // share.limit_percent
+            tenant.allowed_us = allowed_us + delay_us
+            tenant.postponed_us = (
+                tenant.postponed_us + delay_us if tenant.lock_holders or tenant.others else 0
+            )
         if tenant is not self._last and tenant is not self.background:
             if self._last is not self.background:
                 self.is_shared = True
@@ -312,7 +320,8 @@ class Scheduler:
         """Await `work`, charging the time between its suspensions to the flow's tenant.
 
         Whenever it yields voluntarily and may not continue, it is queued. With `waits`, it is also queued before it
-        starts.
+        starts. A flow that polls could use up the allowance of the queued flow that it waits for, so every step is
+        queued once the queue has been postponed for too long.
         """
         TENANT.set(flow.tenant)
         IS_ROUTED.set(flow.is_routed)
@@ -336,7 +345,8 @@ class Scheduler:
                 self.charge(flow.tenant, began_us)
             try:
                 yield awaited
-                if awaited is None and not self.may_run(flow.tenant):
+                gives_way = awaited is None or flow.tenant.postponed_us > POSTPONED_US_MAX
+                if gives_way and not self.may_run(flow.tenant):
                     yield from self._wait(flow)
             except GeneratorExit:
                 steps.close()
@@ -415,6 +425,7 @@ class Scheduler:
         self._waited_us += self._charged_us - flow.since_us
         start()
         self.charge(tenant, self._charged_us)
+        tenant.postponed_us = 0
         cost_us = self._spent_us - spent_us
         lead_us = tenant.lead_us + (cost_us if overtakes else -cost_us * LOCK_HOLDERS_FACTOR)
         tenant.lead_us = max(lead_us, 0) if others else 0

@@ -260,6 +260,7 @@ class AnnouncedLocks:
             since_us = node.env.time.monotonic_us()
             self._changed = self._changed or asyncio.get_running_loop().create_future()
             await wait_briefly(self._changed, min(CHECK_US, left_us) if is_limited else CHECK_US)
+            await asyncio.sleep(0)  # Statements that wait for admission go first.
             if lock_timeout_us or not all(lock.announcement.is_working for lock in obstacles):
                 left_us -= node.env.time.monotonic_us() - since_us
 

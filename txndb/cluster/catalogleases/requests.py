@@ -118,6 +118,7 @@ class LockRequests:
                 await self._break_cycles(lock)
                 surveyed_us = now_us()
             await asyncio.sleep(min(max(waited_us // 4, POLL_US_MIN), POLL_US_MAX) / 1e6)
+            await asyncio.sleep(0)  # Users that wait for admission go first.
 
     def _must_give_up(self, lock: OwnLock, waited_us: int, lock_timeout_us: int) -> bool:
         if lock.txn.waits.policy == WaitPolicy.NOWAIT:
