@@ -20,6 +20,7 @@ from txndb.primitives.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.txn import recovery
 from txndb.txn.api import Lock, Txn
+from txndb.txn.finishing import FORGET_AFTER_S
 from txndb.txn.routing import RangeCache
 
 PREFIX = IndexLocation(9_000, 1).prefixes[0]
@@ -63,7 +64,7 @@ class Cluster(LeaseWorld):
         return self.run(self.node(number).snapshot().get([A, B, Y, Z]))
 
     def assert_nothing_pending(self) -> None:
-        self.wait(0.5)
+        self.wait(FORGET_AFTER_S + 0.4)
         assert [self.node(number).pending() for number in (1, 2, 3)] == [[], [], []]
 
 

@@ -20,6 +20,7 @@ RELEASES = {
     16: "a940255f",
     17: "ca648f28",
     18: "c42c6794",
+    19: "228b27da",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 LAST_RELEASE = RELEASES[max(RELEASES)]

@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.cluster import activity, probes, recalls, tracer, yield_requests
+from txndb.cluster import activity, hurries, probes, recalls, tracer, yield_requests
 from txndb.cluster.clocks import bound, lowering
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.housekeeping.background import BackgroundTasks
@@ -24,6 +24,7 @@ from txndb.cluster.wire.messages import (
     CallQuery,
     CallStatus,
     Descriptors,
+    Hurry,
     Item,
     KvRequest,
     KvResponse,
@@ -211,6 +212,7 @@ ITEM_HANDLERS: Final[dict[type[Item], Callable[[ReceivingNode, NodeId, Any], Non
     ProbeEnvelope: probes.on_probe,
     YieldRequest: yield_requests.on_request,
     YieldRefusal: yield_requests.on_refusal,
+    Hurry: hurries.on_hurry,
     Recall: recalls.on_recall,
     Recalled: recalls.on_recalled,
     SequenceRequest: _on_sequence_request,

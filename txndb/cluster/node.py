@@ -22,7 +22,7 @@ from typing import Any, TypeVar, TypeVarTuple
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import probes, recalls, yield_requests
+from txndb.cluster import hurries, probes, recalls, yield_requests
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
@@ -52,6 +52,7 @@ from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
     Descriptors,
+    Hurry,
     Item,
     Member,
     Members,
@@ -386,6 +387,7 @@ class Node:
         """For a graceful stop, give up the catalog lease, sequences and range leases. Best effort, with timeouts."""
         self.placement.store_pool.stopping = True
         self.placement.on_news()
+        await self.finisher.stop_rounds()
         await self.sql.leases.give_up()
         await self.sql.sequence_peers.resign()
         await self.background_tasks.hand_over_leases()
@@ -593,6 +595,9 @@ class Node:
 
     def ask_to_yield(self, gateway: NodeId, request: YieldRequest) -> None:
         yield_requests.send_request(self, gateway, request)
+
+    def hurry_commit(self, gateway: NodeId, hurry: Hurry) -> None:
+        hurries.send_hurry(self, gateway, hurry)
 
     def recall_locks(self, gateway: NodeId, recall: Recall) -> None:
         recalls.send_recall(self, gateway, recall)

@@ -25,6 +25,7 @@ from txndb.sql.backup.protected_timestamps import ProtectedTimestamp
 from txndb.sql.session.shared.cluster import Purged
 from txndb.txn.api import KV
 from txndb.txn.attempt import Attempt
+from txndb.txn.finishing import Finisher
 
 
 class Splitter(Protocol):
@@ -74,6 +75,7 @@ class NodeRole(HoldingNode, KV, Protocol):
     """The peers that have sent their member list, which shows that they have finished joining and can
     answer messages.
     """
+    finisher: Finisher
     transactions: dict[bytes, Attempt]
     """The read-write transactions that this node coordinates, by attempt id. Any that is not listed loses its locks
     (K5).

@@ -44,6 +44,10 @@ until the previous append is acknowledged. Second, it marks as *spare* the peers
 and sends them entries only every `bulk_us`. That round goes to all peers at once, so the fastest ones form the next
 quorum. If one of those dies, commits are delayed once, by `bulk_us`.
 
+With `deferred_bytes_max`, a follower applies entries only when they fill a batch, or when a heartbeat arrives. The
+leader leaves out heartbeats while all peers acknowledge appends, which renew its lease as well. `hurry` ends all these
+delays for the entries that exist so far (B9).
+
 The leader's lease relies on voters refusing to vote for one minimum election timeout after each of its messages
 arrives. Once a majority of the current voters has acknowledged a message, no other replica can lead until that
 timeout has passed since the message was sent. The lease is counted from the latest such send time, and allows for
@@ -214,6 +218,10 @@ class Raft:
             )
         self.applied = applied
         self._handed = applied
+        self._defers_apply = False
+        """Whether this follower keeps its committed entries for a later batch."""
+        self._deferred_bytes = 0
+        """The size of the entries that have arrived since some were last handed out."""
         self.stable = last
         self._unstable: list[Entry] = []
         """The entries appended since the last Ready. They are contiguous and end at last_index."""
@@ -259,8 +267,10 @@ class Raft:
         """Whether the last commit's round trip was shorter than `gather_us`. Only then are proposals held back for
         batching.
         """
-        self._next_bulk_us = 0
-        """The next time at which entries are also sent to the followers that the last commit did not need."""
+        self._replicated_us = 0
+        """When the leader last had something to send. After a pause, a round would collect nothing."""
+        self._urgent_index = 0
+        """All peers must get and apply the entries up to this index without delay."""
         self._bulk_index = 0
         """The last log index at the time when entries were last sent to all followers, including those not needed for a
         quorum.
@@ -360,6 +370,8 @@ class Raft:
         if now_us >= self._commit_notice_us:
             self._heartbeat_due = True
             self._commit_notice_us = NEVER_US
+        if self._peers and self.options.deferred_bytes_max:
+            self._postpone_heartbeat()
         if now_us >= self._heartbeat_us:
             self._heartbeat_us = now_us + self.options.heartbeat_us
             self._heartbeat_due = True
@@ -369,6 +381,12 @@ class Raft:
         if now_us >= self._transfer_us:
             self._end_transfer()
         self._maybe_leave_joint()
+
+    def _postpone_heartbeat(self) -> None:
+        """Count the heartbeat's interval from the latest message that every peer has acknowledged."""
+        if all(peer.state is State.REPLICATE for peer in self._peers):
+            acked_us = min([peer.acked_us for peer in self._peers])
+            self._heartbeat_us = max(self._heartbeat_us, acked_us + self.options.heartbeat_us)
 
     @property
     def deadline_us(self) -> int:
@@ -387,8 +405,18 @@ class Raft:
         """
         self._advance_now(now_us)
         if now_us >= self.bulk_due_us:
-            self._sends_due = True
-            self.bulk_due_us = NEVER_US
+            self._release_withheld()
+
+    def _release_withheld(self) -> None:
+        self._bulk_index = self.last_index
+        self.bulk_due_us = NEVER_US
+        self._sends_due = True
+
+    def hurry(self) -> None:
+        """On the leader, make all peers get the whole log now, and apply it as soon as it is committed (B9)."""
+        if self.role is Role.LEADER and self._urgent_index < self.last_index and not self._quiesced:
+            self._urgent_index = self.last_index
+            self._release_withheld()
 
     def silent(self, now_us: int) -> list[ReplicaId]:
         """Return the replicas whose silence may soon cause an election or make this leader step down.
@@ -447,6 +475,7 @@ class Raft:
     def _campaign(self) -> None:
         """Start a pre-vote."""
         self._reset_election_timer()
+        self._defers_apply = False
         if not self._may_campaign():
             return
         if self.config.electorate == (self.id,):
@@ -475,7 +504,7 @@ class Raft:
         """Begin a term and ask for votes in it."""
         if self.role is Role.LEADER:
             self._resign()
-        self._quiesced = False
+        self._quiesced = self._defers_apply = False
         self.term += 1
         self.vote = self.id
         self._ack = None
@@ -620,6 +649,7 @@ class Raft:
         self._heartbeat_us = NEVER_US
         self._commit_notice_us = self.bulk_due_us = NEVER_US
         self._commits_quickly = False
+        self._urgent_index = self._bulk_index = 0
         self._transfer_to = NO_REPLICA
         self._transfer_payload = bytes
         self._transfer_us = NEVER_US
@@ -655,7 +685,8 @@ class Raft:
     def _append_own(self, kind: int, data: bytes) -> int:
         index = self.last_index + 1
         self._extend((Entry(index, self.term, kind, data),))
-        self._sends_due = True
+        self._urgent_index = index
+        self._release_withheld()
         return index
 
     # -- the leader: outgoing messages ------------------------------------------------------------------------------
@@ -665,26 +696,34 @@ class Raft:
         the log.
         """
         if self._sends_due or self._unstable:
-            self._sends_due = False
-            last = self.last_index
-            if (
-                self._now_us >= self._next_bulk_us
-                or self._transfer_to
-                or last > self._bulk_index + BULK_ENTRIES_MAX
-            ):
-                self._next_bulk_us = self._now_us + self.options.bulk_us
-                self._bulk_index = last
-                self.bulk_due_us = NEVER_US
-            told = True
-            for peer in self._peers:
-                if peer.is_spare and self._bulk_index < peer.next <= last and peer.state is State.REPLICATE:
-                    self.bulk_due_us = self._next_bulk_us
-                else:
-                    told = self._emit_appends(peer) and told
-            if told:  # the appends carried the commit index to every peer, or will
-                self._commit_notice_us = NEVER_US
+            self._replicate()
         if self._heartbeat_due:
             self._emit_heartbeats()
+
+    def _replicate(self) -> None:
+        last = self.last_index
+        bulk_us = self.options.bulk_us
+        is_round = self._now_us >= self.bulk_due_us or last > self._bulk_index + BULK_ENTRIES_MAX
+        was_idle = self._now_us - self._replicated_us >= 2 * bulk_us
+        if is_round or was_idle or self._transfer_to:
+            self._release_withheld()
+        self._replicated_us = self._now_us
+        self._sends_due = False
+        told = True
+        for peer in self._peers:
+            if peer.is_spare and self._bulk_index < peer.next <= last and peer.state is State.REPLICATE:
+                # All leaders on a node choose the same time, and so share a frame and the follower's sync.
+                self.bulk_due_us = self._now_us + bulk_us - self._now_us % bulk_us
+            else:
+                told = self._emit_appends(peer) and told
+            if peer.told_commit < self._urgent_index and self._can_apply_more(peer):
+                self._emit_heartbeat(peer)
+        if told:  # the appends carried the commit index to every peer, or will
+            self._commit_notice_us = NEVER_US
+
+    def _can_apply_more(self, peer: Progress) -> bool:
+        """Return whether a heartbeat would make a peer apply entries that it may have deferred."""
+        return bool(self.options.deferred_bytes_max) and peer.told_commit < min(peer.match, self.commit)
 
     def _emit_appends(self, peer: Progress) -> bool:
         """Send the entries that the peer lacks, as far as the limit on appends in flight allows.
@@ -733,12 +772,14 @@ class Raft:
     def _emit_heartbeats(self, quiesce: bool = False) -> None:
         self._heartbeat_due = False
         self._commit_notice_us = NEVER_US
-        commit = self.commit
         for peer in self._peers:
-            known = peer.match if peer.match < commit else commit
-            self._messages.append(
-                Heartbeat(peer.replica, self.id, self.term, known, self._now_us, 0, quiesce)
-            )
+            self._emit_heartbeat(peer, quiesce)
+
+    def _emit_heartbeat(self, peer: Progress, quiesce: bool = False) -> None:
+        peer.told_commit = min(peer.match, self.commit)
+        self._messages.append(
+            Heartbeat(peer.replica, self.id, self.term, peer.told_commit, self._now_us, 0, quiesce)
+        )
 
     # -- the leader: replies and the commit index  -------------------------------------------------------------------
 
@@ -768,7 +809,9 @@ class Raft:
                     return
             if self._transfer_to == peer.replica:
                 self._maybe_hand_over(peer)
-        if peer.next <= self.last_index:
+        if peer.next <= self.last_index or (
+            peer.told_commit < self._urgent_index and self._can_apply_more(peer)
+        ):
             self._sends_due = True
 
     def _on_rejection(self, peer: Progress, message: AppendResponse) -> None:
@@ -813,6 +856,8 @@ class Raft:
         self.commit = index
         for peer in self._peers:
             peer.is_spare = peer.match < index
+            if peer.told_commit < self._urgent_index and self._can_apply_more(peer):
+                self._sends_due = True
         notice_us = self._now_us + self.options.commit_notice_us
         if notice_us < self._commit_notice_us:
             self._commit_notice_us = notice_us
@@ -1001,6 +1046,11 @@ class Raft:
             self._merge(entries)
         commit = message.commit if message.commit < end else end
         if commit > self.commit:
+            self._defers_apply = (
+                (self._defers_apply or self._handed == self.commit)
+                and commit - self._handed < self.apply_entries_max // 2
+                and self._deferred_bytes < self.options.deferred_bytes_max
+            )
             self.commit = commit
             if len(self._configs) > 1:
                 self._prune_configs()
@@ -1046,6 +1096,7 @@ class Raft:
     def _on_heartbeat(self, message: Heartbeat) -> None:
         if not self._follow(message.sender):
             return
+        self._defers_apply = False
         if message.commit > self.commit and self._restoring is None:
             # The leader sends a commit index that this replica has acknowledged, so a shorter log has lost entries.
             if message.commit > self.last_index:
@@ -1352,6 +1403,7 @@ class Raft:
         effect at once.
         """
         for entry in entries:
+            self._deferred_bytes += len(entry.data)
             if entry.kind == KIND_CONFIG:
                 self._note_configs((entry,))
                 self._on_config_changed()
@@ -1407,7 +1459,11 @@ class Raft:
             or self._heartbeat_due
             or self._ack
             or self._heartbeat_ack
-            or (self._handed < self.commit and self._restoring is None and not self.uninitialized)
+            or (
+                self._handed < self.commit
+                and self._restoring is None
+                and not (self._defers_apply or self.uninitialized)
+            )
             or (self._restoring is not None and not self._restore_handed)
             or self._snapshots_wanted
             or self._persisted != (self.term, self.vote)
@@ -1443,7 +1499,9 @@ class Raft:
             self._persisting_index = self.last_index
         must_persist = bool(entries) or snapshot is not None or self._persisted != (self.term, self.vote)
         hard_state = self._take_hard_state() if must_persist else None
-        committed = self._hand_out(self.commit) if self._handed < self.commit else ()
+        committed = (
+            self._hand_out(self.commit) if self._handed < self.commit and not self._defers_apply else ()
+        )
         soft = (self.term, self.role, self.leader)
         soft_state = None
         if soft != self._soft:
@@ -1497,6 +1555,7 @@ class Raft:
         if not entries or entries[0].index != first:
             raise InternalError(f"replica {self.id}: committed entry {first} is not in the log")
         self._handed = entries[-1].index
+        self._deferred_bytes = 0
         if (
             self._uncommitted_bytes
         ):  # committed proposals of this leadership no longer count against the limit
@@ -1610,6 +1669,7 @@ class Raft:
             "the leader's log does not end in its own term"
         )
         assert self.leader == self.id
+        assert not self._defers_apply, "a leader defers applying its entries"
         uncommitted = sum(index > self.commit for index, _ in self._configs)
         assert uncommitted <= 1 or self.commit < self._term_start, (
             "several configuration changes are uncommitted"

@@ -46,6 +46,7 @@ class Progress:
         "replica",
         "round_trip_us",
         "state",
+        "told_commit",
     )
 
     def __init__(self, replica: ReplicaId, next_index: int, now_us: int) -> None:
@@ -60,6 +61,8 @@ class Progress:
         self.inflight_bytes = 0
         self.is_spare = False
         """Whether the last commit reached a quorum without this peer. If so, the leader sends it entries less often."""
+        self.told_commit = 0
+        """The commit index in the latest heartbeat, which made the peer apply its entries up to there."""
         self.acked_us = -1
         """The latest send time that the peer has acknowledged. The lease is based on it."""
         self.active_us = now_us

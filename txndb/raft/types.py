@@ -326,6 +326,8 @@ class Options(msgspec.Struct, frozen=True):
     inflight_appends_max: int = limits.INFLIGHT_APPENDS_MAX
     inflight_bytes_max: int = limits.INFLIGHT_BYTES_MAX
     uncommitted_bytes_max: int = limits.UNCOMMITTED_BYTES_MAX
+    deferred_bytes_max: int = 0
+    """A follower collects this much before it applies entries without a heartbeat. With 0, it applies them at once."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, gc=False):

@@ -114,6 +114,7 @@ class LockEntry:
         "commit_ts",
         "downgrade_number",
         "heard_us",
+        "is_hurried",
         "is_recalled",
         "is_started_here",
         "next_yield_request_us",
@@ -178,6 +179,8 @@ class LockEntry:
         """
         self.is_started_here = False
         """Whether a request to this leaseholder has created the entry."""
+        self.is_hurried = False
+        """Whether the gateway was told that a request waits for this commit (M9)."""
         self.is_recalled = False
         """Whether the gateway has promised not to reclaim these locks (Y2)."""
 
@@ -448,6 +451,10 @@ class LockTable:
         ):
             return False
         return not (self.queue and self._by_key.may_want(keys))
+
+    def may_block(self, entry: LockEntry) -> bool:
+        """Whether a waiting request may want one of the entry's locks. It may return True although none does."""
+        return bool(entry.spans) or len(entry.points) > MANY_KEYS or self._by_key.may_want(list(entry.points))
 
     def can_take(self, entry: LockEntry, keys: list[bytes], mode: int = EXCLUSIVE) -> bool:
         """Whether the entry can lock these keys without waiting for another or wounding it."""

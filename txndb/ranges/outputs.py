@@ -71,6 +71,12 @@ class AskToYield(NamedTuple):
     conflict: Conflict | None
 
 
+class HurryCommit(NamedTuple):
+    """Tell a gateway that a request waits for its prepared attempt (M9)."""
+
+    txn: api.TxnMeta
+
+
 class RecallLocks(NamedTuple):
     """Ask a gateway to promise that it will never report this attempt's locks to a new leader (Y2)."""
 
@@ -154,6 +160,7 @@ Output = (
     SendResponse
     | NotifyWounded
     | AskToYield
+    | HurryCommit
     | RecallLocks
     | AskForLocks
     | SendProbe

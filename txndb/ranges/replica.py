@@ -26,14 +26,20 @@ from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
 from txndb.ranges import api, compat, keys
 from txndb.ranges.command import (
+    AbortCommand,
     ClearCommand,
     Command,
+    DecideCommand,
+    ForgetCommand,
+    ForgetManyCommand,
     GcCommand,
     IngestCommand,
     MergeCommand,
     OnePhaseCommand,
     OutcomeGcCommand,
     PrepareCommand,
+    ResolveCommand,
+    SettleCommand,
     encode_command,
 )
 from txndb.ranges.contention import ContentionLog
@@ -74,6 +80,19 @@ DISTANT_AWAKE_US = 30_000_000
 Waking a quiescent range costs such a round trip.
 """
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
+_ROUTINE = frozenset(
+    (
+        OnePhaseCommand,
+        PrepareCommand,
+        DecideCommand,
+        AbortCommand,
+        ResolveCommand,
+        SettleCommand,
+        ForgetCommand,
+        ForgetManyCommand,
+    )
+)
+"""The commands that followers may get and apply late (B9)."""
 _NOT_OF_CLIENTS = frozenset((api.TransferLease, api.AddReplica, api.ReadChanges))
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
@@ -316,6 +335,8 @@ class Replica:
             self._reserve_disk_space((STAGED_COPIES + RESOLVED_COPIES) * len(data) + excess_bytes)
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
+        if type(command) not in _ROUTINE:
+            self.hurry_followers()
         self.proposed_bytes += len(data)
         if (
             self.pace_bytes_per_s
@@ -345,6 +366,10 @@ class Replica:
         """
         follower_count = max(1, len(self.raft.config.members) - 1)
         return self.replica_time.rate_us + self.replication_time.rate_us // follower_count
+
+    def hurry_followers(self) -> None:
+        self.raft.hurry()
+        self.out.append(RAFT_READY)
 
     def config_index(self) -> int:
         return self.raft.config_index

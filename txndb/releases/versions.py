@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.19.0"
+RELEASE: Final = "0.20.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 19
+BINARY_VERSION: Final = 20
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -234,3 +234,6 @@ class Since:
     """A cluster's backup has its zones, settings and schedules. A restore job may apply them, or rename a table."""
     LONG_REPLICA_IDS: Final = 19
     """A replica's id may have more than 32 bits, so that a range can have more than 4,095 replicas in its life."""
+
+    SETTLING_IN_ROUNDS: Final = 20
+    """Gateways may defer settling a parallel commit, because leaseholders tell them when a request waits (rule M9)."""

@@ -60,7 +60,9 @@ COMMIT_NOTICE_US: Final = 10_000
 """An idle leader announces a new commit index after this long, if no append has carried it."""
 GATHER_US: Final = 10_000
 """A leader keeps one append in flight while round trips are shorter than this. Over longer ones it pipelines."""
-BULK_US: Final = 20_000
+DEFERRED_BYTES_MAX: Final = 32 * 1024
+"""A follower collects at most this many bytes of a range's entries before it applies them."""
+BULK_US: Final = 80_000
 """Under load, a Raft leader sends entries only this often to followers that it does not need for a quorum."""
 INFLIGHT_APPENDS_MAX: Final = 64
 INFLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024

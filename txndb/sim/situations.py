@@ -46,6 +46,7 @@ COUNTED: Final = {
     "locks were reclaimed": "locks_reclaimed",
     "locks were reclaimed during a commit": "reclaimed_in_commit",
     "a late grant was discarded": "late_grant_discarded",
+    "a commit was hurried": "commit_hurried",
     "a recall was acknowledged": "recall_acknowledged",
     "an unanswered recall led to a revocation": "revocation",
     "a report of locks was left out": "report_left_out",

@@ -34,6 +34,7 @@ from txndb.storage import changes, recent_changes
 from txndb.txn.buffer import sorted_run, spilled, write_buffer
 from txndb.txn.commit import committer, write_set
 from txndb.txn.locks import escalation, locking
+from txndb.txn.rounds import Rounds
 
 SMALL: Final = (
     Variant(write_set, "ENTRY_WRITES_MAX", 1),
@@ -120,6 +121,7 @@ def scaled(seed: int, stresses: tuple[str, ...] | None = None) -> Iterator[None]
         "slow_leases": (SLOW_LEASES, seed % SLOW_LEASES_ONE_IN == 5),
         "slow_slots": ((Variant(slots, "first_position", _first_position_long_ago),), seed % 4 == 3),
         "pieces": (PIECES, seed % 2 == 1),
+        "rounds": ((Variant(Rounds, "admit_commit", lambda self: True),), seed % 7 < 3),
         "late_answers": (LATE_ANSWERS, False),
         "hasty_drops": (HASTY_DROPS, False),
         "overload": (overloaded(seed, always=True), bool(overloaded(seed))),

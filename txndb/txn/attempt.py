@@ -81,6 +81,8 @@ class Attempt:
         """The reason why the attempt can only be rolled back."""
         self.cleanup: asyncio.Task[None] | None = None
         """The task that releases the locks after the attempt has ended."""
+        self.is_awaited = False
+        """Whether a leaseholder has reported that a request waits for this attempt's commit (rule M9)."""
         self.commit_wait_us = 0
         """The part of commit wait that did not overlap with replication."""
         self.committed_range_count = 0

@@ -20,7 +20,7 @@ from txndb.errors import StoreError
 from txndb.primitives.ids import AttemptId, RangeId, Timestamp
 from txndb.raft.core import GATHER_BYTES_MAX
 from txndb.raft.types import KIND_NORMAL, Append, AppendResponse, Entry, Heartbeat
-from txndb.ranges.command import OnePhaseCommand, OutcomeGcCommand
+from txndb.ranges.command import ForgetManyCommand, OnePhaseCommand, OutcomeGcCommand
 from txndb.ranges.outputs import WakeIn
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM
 from txndb.resources.limits import (
@@ -350,7 +350,7 @@ def test_appends_to_a_lagging_follower_respect_the_inflight_byte_limit(
 
 def propose_and_turn(world: StoreWorld) -> int:
     replica = world.store.slots[RangeId(1)].replica
-    world.store.propose(replica, filler())
+    world.store.propose(replica, ForgetManyCommand(TERM, 1, []))
     world.turn()
     return replica.raft.last_index
 
@@ -393,6 +393,7 @@ def test_follower_not_needed_for_quorum_gets_entries_after_a_short_delay() -> No
     world = StoreWorld(WHOLE)
     replica = lead(world)
     world.step(1, AppendResponse(ME, THIRD, TERM, replica.raft.last_index, 0))
+    world.settle()
     world.sent.clear()
     propose_and_turn(world)
     world.settle()

@@ -35,6 +35,7 @@ from txndb.raft.types import (
     AppendResponse,
     Config,
     Entry,
+    Heartbeat,
     Message,
     PreVoteResponse,
     SnapshotMessage,
@@ -292,6 +293,7 @@ class StoreWorld:
         term = TERM if last > RAFT_INITIAL_INDEX else RAFT_INITIAL_TERM
         self.last[RangeId(range_id)] = end = last + len(entries)
         self.step(range_id, Append(ME, FIRST, TERM, last, term, entries, end, 0))
+        self.step(range_id, Heartbeat(ME, FIRST, TERM, end, 0, 0))  # It makes the follower apply them (B9).
 
     def ask_vote(self, range_id: int, candidate: ReplicaId, term: int) -> None:
         """Deliver a Raft vote request from a candidate that has appended no log entries yet."""

@@ -63,6 +63,7 @@ class ChaosCluster(Cluster):
                 election_max_us=520_000 if stress_elections else 1_000_000,
                 gather_us=50_000 * (seed % 2),
                 bulk_us=40_000 * (seed % 3),
+                deferred_bytes_max=10 * (seed % 5),
             ),
             lambda replica: random.Random(seed * 31 + replica).randrange,
         )
@@ -210,6 +211,8 @@ class ChaosCluster(Cluster):
         for leader in self.leaders():
             self.counter += 1
             self.attempt(lambda to=leader: to.up.propose(b"w%d" % self.counter, to.now_us))
+            if self.counter % 7 == 0:
+                leader.up.hurry()
 
     def crash_or_restart(self, member: Member) -> None:
         if member.raft is None:

@@ -4,13 +4,13 @@ Runs are deterministic. Replica n has an election timeout of 500 + 100 * (n - 1)
 and nothing happens except through these commands:
 
     group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]
-          [gather=MS] [bulk=MS]    create the group
+          [gather=MS] [bulk=MS] [defer=BYTES]    create the group
     join 4                     add a replica without a configuration
     settle                     deliver messages until none is left
     deliver [FROM>TO …]        deliver the messages now in flight (on these links), but not their responses
     drop [FROM>TO …]           drop the messages in flight (on these links)
     time MS [quiet]            advance the time, fire timers and deliver messages ("quiet": deliver none)
-    campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N
+    campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N | hurry N
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
     uninitialize N             N discards its state
     silently COMMAND …         run the command without printing its trace
@@ -50,6 +50,7 @@ from txndb.raft import (
     Vote,
     VoteResponse,
 )
+from txndb.resources.limits import COMMIT_NOTICE_US, HEARTBEAT_US
 
 
 def format_config(config: Config) -> str:
@@ -174,6 +175,8 @@ class RaftScript:
                 inflight_bytes_max=int(options.get("window", 8 << 20)),
                 uncommitted_bytes_max=int(options.get("uncommitted", 1 << 20)),
                 gather_us=1000 * int(options.get("gather", 0)),
+                deferred_bytes_max=int(options.get("defer", 0)),
+                commit_notice_us=HEARTBEAT_US if "defer" in options else COMMIT_NOTICE_US,
                 bulk_us=1000 * int(options.get("bulk", 0)),
             )
 
@@ -228,6 +231,9 @@ class RaftScript:
     def _do_propose(self, number: str, *data: str) -> str:
         raft = self._member(number).up
         return "\n".join(f"index {raft.propose(item.encode(), self.cluster.now_us)}" for item in data)
+
+    def _do_hurry(self, number: str) -> None:
+        self._member(number).up.hurry()
 
     def _do_config(self, number: str, voters: str) -> str:
         config = Config(replicas(voters))

@@ -78,6 +78,7 @@ from txndb.ranges.lock_epochs import FIRST_EPOCHS, NO_EPOCHS
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.ranges.outputs import (
     AskForLocks,
+    HurryCommit,
     NotifyWounded,
     OfferLocks,
     RecallLocks,
@@ -190,6 +191,8 @@ class ScriptRange:
                         self.script.say("probe " + " ".join(one.rstrip(b".").decode() for one in path))
                     case AskForLocks():
                         self.script.say("asks for locks")
+                    case HurryCommit(txn):
+                        self.script.say(f"hurry {txn.attempt.rstrip(b'.').decode()}")
                     case RecallLocks(txn):
                         self.script.say(f"recall {txn.attempt.rstrip(b'.').decode()}")
                     case OfferLocks(_, pieces):
@@ -205,6 +208,9 @@ class ScriptRange:
         self.log.append(command)
         self.out.append(f"propose {format_command(command)}")
         return self.appended + len(self.log)
+
+    def hurry_followers(self) -> None:
+        self.out.append("hurry followers")
 
     def config_index(self) -> int:
         """Return 0, so that scripts can show how commands behind a configuration are rejected."""

@@ -252,6 +252,12 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
     attempt: AttemptId
 
 
+class Hurry(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
+    """Tells a gateway that a request waits for its prepared attempt (rule M9). Since cluster version 20."""
+
+    attempt: AttemptId
+
+
 class SequenceRequest(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
     """Asks the source of an ordered sequence for values (rule Y11). Since cluster version 18."""
 
@@ -294,6 +300,7 @@ Item = (
     | YieldRefusal
     | Recall
     | Recalled
+    | Hurry
     | SequenceRequest
     | SequenceResponse
 )

@@ -229,6 +229,8 @@ def complete_prepare(parts: Parts, proposal: Proposal, effect: Effect) -> None:
     if effect.outcome is None and effect.verdict is not Verdict.TOO_OLD:
         entry.state = EntryState.PREPARED
         entry.writes.update(dict.fromkeys(map(api.key_of, effect.part)))
+        if parts.locks.queue and parts.locks.may_block(entry):
+            parts.locking.hurry([entry])
         parts.proposals.respond(proposal, api.Prepared(proposal.command.bound))
         return
     refusal = api.Wounded(reasons.OUTLIVED_RETENTION if effect.outcome is None else reasons.RECOVERED)

@@ -6,7 +6,7 @@ then dispatches the granted requests again and notifies the wounded transactions
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from txndb.clock import TimeSource
@@ -20,7 +20,7 @@ from txndb.ranges.leaseholder.recalls import Purpose, Recalls
 from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import EXCLUSIVE, Item
 from txndb.ranges.locks import EntryState, LockEntry, LockRequest, LockTable, Waiter
-from txndb.ranges.outputs import Handle, NotifyWounded, Outbox, SendResponse
+from txndb.ranges.outputs import Handle, HurryCommit, NotifyWounded, Outbox, SendResponse
 from txndb.ranges.readers import ASK_AGAIN_US, Readers
 from txndb.ranges.state import UNBOUNDED
 
@@ -110,6 +110,7 @@ class Locking:
         if is_granted:
             return True
         for waiter in entry.waiters:
+            self.hurry(self._locks.holders(waiter))
             if waiter.on_end is None and (conflict := self._locks.conflict_of(waiter)) is not None:
                 waiter.on_end = partial(
                     self._contention.end_wait, conflict, self._contention.begin_wait(conflict)
@@ -118,6 +119,13 @@ class Locking:
             if check_us:
                 self._waits.add_deadline(check_us)
         return False
+
+    def hurry(self, entries: Iterable[LockEntry]) -> None:
+        """Ask the gateways of those entries that are prepared to settle them without delay (M9)."""
+        for entry in entries:
+            if entry.state is EntryState.PREPARED and not entry.is_hurried:
+                entry.is_hurried = True
+                self._out.append(HurryCommit(entry.txn))
 
     def is_taken(self, entry: LockEntry, items: list[Item], statement_id: int) -> bool:
         """Whether a request that does not wait must do without these locks. Readers in its way are told so (K10)."""

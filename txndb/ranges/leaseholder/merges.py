@@ -33,6 +33,7 @@ def _start_next_generation(parts: Parts, handle: Handle, *, mergeable: bool) -> 
 
 def on_freeze(parts: Parts, request: api.Freeze, handle: Handle) -> Reply:
     if not parts.is_at_rest() or not parts.state.descriptor.mergeable:
+        parts.locking.hurry(parts.locks.entries.values())
         return api.Moved([])
     command = FreezeCommand(
         term=parts.proposals.term,
@@ -51,6 +52,7 @@ def on_merge(parts: Parts, request: api.Merge, handle: Handle) -> Reply:
     if request.right is None:  # A new generation rules the merge out, which lets the right range thaw.
         return _start_next_generation(parts, handle, mergeable=descriptor.mergeable)
     if not parts.is_at_rest() or not descriptor.may_merge(request.right):
+        parts.locking.hurry(parts.locks.entries.values())
         return api.Moved([])
     command = MergeCommand(parts.proposals.term, descriptor.generation, request.right)
     parts.boundaries.begin_merge(parts.proposals.propose(command, handle))

@@ -26,6 +26,9 @@ class Leadership(Protocol):
     def propose(self, command: Command) -> int:
         """Append to the log and return the entry's index. Raises a `TxndbError` if this replica is not the leader."""
 
+    def hurry_followers(self) -> None:
+        """Make the followers get and apply the entries that exist so far without delay (B9)."""
+
     def config_index(self) -> int:
         """Return the log index of the last configuration, which may not have applied yet."""
 

@@ -84,6 +84,7 @@ def _drop_blocked_spans(parts: Parts, request: api.SnapshotScan) -> api.Snapshot
 def on_read_index(parts: Parts, request: api.ReadIndex, handle: Handle) -> Reply:
     if (reply := _resolve_timestamp(parts, [(request.start, request.end)], request, handle)) is not None:
         return reply
+    parts.leadership.hurry_followers()
     return api.AppliedIndex(parts.state.range_id, parts.state.applied_index)
 
 
@@ -136,8 +137,10 @@ def _wait_for_writer(
     """Make a snapshot read wait for a committing transaction that writes `key`.
 
     If that transaction has committed and its writes are being made visible part by part, the part with `key` is
-    resolved next.
+    resolved next. A read of several keys hurries all commits, so that it does not wait for one after the other (M9).
     """
+    has_one_key = isinstance(request, api.SnapshotGet | api.Get) and len(request.keys) == 1
+    parts.locking.hurry([entry] if has_one_key else parts.locks.entries.values())
     prepared = parts.state.prepares.get(entry.attempt)
     if entry.commit_ts and prepared is not None and prepared.is_complete:
         wait_us = parts.timestamps.wait_us_until_past(entry.commit_ts)

@@ -51,8 +51,16 @@ def _lease_by_hope(raft: Raft) -> int:
     return raft._heartbeat_us + raft.options.election_max_us
 
 
+def _count_withheld(raft: Raft) -> dict[ReplicaId, int]:
+    """Break rule B9: count the entries that a spare follower will get later as if it had synced them."""
+    indexes = {peer.replica: raft.last_index if peer.is_spare else peer.match for peer in raft._peers}
+    return {**indexes, raft.id: raft.stable}
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "B5": [Variant(Raft, "ready", _ready_as_if_durable)],
+    "B9": [Variant(Raft, "hurry", lambda raft: None)],
+    "B9-quorum": [Variant(Raft, "_durable_indexes", _count_withheld)],
     "ack-before-persist": [Variant(Raft, "ready", _ready_without_fsync)],
     "ack-before-replication": [Variant(Raft, "_durable_indexes", _count_the_farthest)],
     "append-unchecked": [Variant(Raft, "_holds", lambda raft, index, term: index <= raft.last_index)],

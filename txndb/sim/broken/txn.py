@@ -9,6 +9,8 @@ from typing import Final
 from txndb.primitives.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder.locking import Locking
+from txndb.ranges.locks import LockTable
 from txndb.sim.broken.variants import Variant
 from txndb.txn import recovery
 from txndb.txn.api import Lock
@@ -108,6 +110,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
     "M8-wait": [Variant(Committer, "_commit_wait", _answer_at_once)],
+    "M9": [Variant(Locking, "hurry", lambda self, entries: None)],
+    "M9-earlier": [Variant(LockTable, "may_block", lambda self, entry: False)],
     "W1": [Variant(SpilledWrites, "look_up", lambda self, keys, epoch_limit: {})],
     "passed": [Variant(optimistic_scan, "validate", lambda sender, attempt, read_ts: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],

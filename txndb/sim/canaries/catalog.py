@@ -294,6 +294,18 @@ CANARIES: Final = (
         caught_by="promises of leaseholders",
     ),
     Canary(
+        "M9",
+        "a waiting request does not hurry a commit",
+        scene=RACING_RECOVERY,
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
+        "M9-earlier",
+        "a request that began to wait before the prepare does not hurry the commit",
+        scene=RACING_RECOVERY,
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
         "M8-catalog",
         "catalog leases do not bound the prepares of a parallel commit",
         scene=BACKGROUND.but("late_write", seconds=12.0),
@@ -856,6 +868,18 @@ CANARIES: Final = (
         "a scan misses the rows that were deleted after its snapshot",
         scene=Scene("queue", "old_read"),
         caught_by="promises of leaseholders",
+    ),
+    Canary(
+        "B9",
+        "splits and closed timestamps reach spare followers late",
+        scene=BANK,
+        caught_by="promises of leaseholders",
+    ),
+    Canary(
+        "B9-quorum",
+        "a spare follower counts for entries that it has not got",
+        scene=Scene("set", "kill_leader", think_us=20_000),
+        caught_by="Raft's state machine safety",
     ),
     Canary(
         "B5",

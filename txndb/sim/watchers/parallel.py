@@ -54,6 +54,9 @@ class ParallelCommits:
         They are kept separately because such a request may arrive before the transaction's first prepare.
         """
 
+    def knows(self, attempt: bytes) -> bool:
+        return attempt in self._attempts
+
     def on_request(self, sender: int, request: api.Request) -> None:
         """Record a request from node `sender` if it forces an abort."""
         if isinstance(request, api.Recover) and request.force:

@@ -46,9 +46,10 @@ from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Handle, Leaseholder, at_once
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.ranges.lockitems import SHARED
-from txndb.ranges.outputs import MergeApplied, Output, SendResponse, StartedServing
+from txndb.ranges.outputs import HurryCommit, MergeApplied, Output, SendResponse, StartedServing
 from txndb.ranges.replica import QUIESCE_TICKS, Arguments, Replica, T
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
+from txndb.sim.watchers.deferrals import judge_proposal, judge_waits
 from txndb.sim.watchers.grants import GrantTap, points
 from txndb.sim.watchers.locks import LockWatch
 from txndb.sim.watchers.moments import Moments
@@ -89,6 +90,10 @@ class Promises:
         """For each range, the latest term in which a read was answered, and the node that answered."""
         self._read_ts: dict[RangeId, Timestamp] = {}
         """Range -> the highest timestamp at which it may have been read."""
+
+    def on_deferrals(self, name: str, range_id: RangeId, findings: Iterable[str]) -> None:
+        for finding in findings:
+            self._problem(f"promises: in range {range_id} on {name}, {finding}")
 
     def on_answer(self, name: str, holder: Leaseholder) -> None:
         """Check the term, `read_ts` and clock of a leaseholder that has answered or validated a read."""
@@ -274,6 +279,8 @@ class WatchedReplica(Replica):
             self._sound = (state, state.applied_index)
         if self._leaseholder is not None:
             self._leaseholder.validate()
+            findings = judge_waits(self._leaseholder, self._promises.parallel.knows)
+            self._promises.on_deferrals(self._name, self.range_id, findings)
         self.touched = False
 
     def tick(self, now_us: int) -> None:
@@ -299,6 +306,7 @@ class WatchedReplica(Replica):
     def propose(self, command: Command) -> int:
         index = super().propose(command)
         self._promises.parallel.on_proposal(self._name, command)
+        self._promises.on_deferrals(self._name, self.range_id, judge_proposal(self._raft, command))
         holder = self.leaseholder
         if holder is not None and self._raft.lease_until_us > holder.clock.source.monotonic_us():
             self._grants.on_proposal(command)
@@ -351,6 +359,8 @@ class WatchedReplica(Replica):
 
     def on_output(self, output: Output) -> None:
         """Check an output of the replica, such as the answer to a read."""
+        if isinstance(output, HurryCommit):
+            self._promises.counts["commit_hurried"] += 1
         if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
         holder = self._leaseholder

@@ -10,9 +10,11 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
+from txndb.encoding.keys import TABLES
 from txndb.errors import UnavailableError
 from txndb.primitives.ids import Timestamp
 from txndb.ranges import api
+from txndb.releases.versions import Since
 from txndb.txn import compat, recovery
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.participants import Participants
@@ -56,10 +58,19 @@ class Cleanup:
             commit_ts=commit_ts,
             spans=self._participants.prepared,
             is_urgent=bool(attempt.footprint.contended_key),
+            may_wait=self._may_wait_for_round(),
             on_finished=partial(self._gateway.unregister, attempt),
             finish_alone=partial(self._record_and_resolve, commit_ts),
         )
         self._gateway.finisher.finish(unfinished)
+
+    def _may_wait_for_round(self) -> bool:
+        """Return whether nobody is likely to need the written keys soon. All nodes read the system's keys (rule M9)."""
+        return (
+            not self._attempt.is_awaited
+            and self._write_set.keys[0] >= TABLES
+            and self._gateway.version_in_use >= Since.SETTLING_IN_ROUNDS
+        )
 
     def after_abort(self) -> None:
         """Start recording the abort and dropping the prepared writes. Other locks are released without waiting for

@@ -23,7 +23,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.cluster.wire.messages import RaftEnvelope, Recall, YieldRequest
+from txndb.cluster.wire.messages import Hurry, RaftEnvelope, Recall, YieldRequest
 from txndb.errors import InternalError
 from txndb.primitives.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft.types import AnyMessage, Append, Ready, Snapshot, SnapshotMessage
@@ -40,6 +40,7 @@ from txndb.ranges.outputs import (
     DescriptorChanged,
     FetchLocks,
     Handle,
+    HurryCommit,
     MergeApplied,
     NeedsSnapshot,
     NotifyWounded,
@@ -156,6 +157,7 @@ class Store:
             SendResponse: self._answer,
             NotifyWounded: self._notify_wounded,
             AskToYield: self._ask_to_yield,
+            HurryCommit: self._hurry_commit,
             RecallLocks: self._recall_locks,
             AskForLocks: self._ask_for_locks,
             SendProbe: self._send_probe,
@@ -290,6 +292,9 @@ class Store:
             slot.replica.range_id, output.reader.attempt, output.key, output.is_urgent, output.conflict
         )
         self._owner.ask_to_yield(output.reader.gateway, request)
+
+    def _hurry_commit(self, slot: Slot, output: HurryCommit) -> None:
+        self._owner.hurry_commit(output.txn.gateway, Hurry(output.txn.attempt))
 
     def _recall_locks(self, slot: Slot, output: RecallLocks) -> None:
         self._owner.recall_locks(output.txn.gateway, Recall(slot.replica.range_id, output.txn.attempt))

@@ -14,7 +14,7 @@ from txndb.raft.types import Config, HardState, Options
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.replica import NodeResources, Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, RangeState
-from txndb.resources.limits import BULK_US, GATHER_US
+from txndb.resources.limits import BULK_US, DEFERRED_BYTES_MAX, GATHER_US
 from txndb.storage.raftlog import RaftLog
 
 
@@ -61,6 +61,8 @@ class ReplicaFactory:
                 append_bytes_max=self._options.append_bytes_max,
                 gather_us=GATHER_US,
                 bulk_us=BULK_US,
+                commit_notice_us=self._options.heartbeat_us,
+                deferred_bytes_max=DEFERRED_BYTES_MAX,
             ),
             log=log,
             hard_state=HardState(term, ReplicaId(vote), commit),

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from txndb.cluster.wire.calls import RemoteHandle
-from txndb.cluster.wire.messages import Item, Recall, YieldRequest
+from txndb.cluster.wire.messages import Hurry, Item, Recall, YieldRequest
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -31,6 +31,9 @@ class StoreNode(Protocol):
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
         """Tell a transaction's gateway that it was aborted because an older transaction needed its lock."""
+
+    def hurry_commit(self, gateway: NodeId, hurry: Hurry) -> None:
+        """Tell a gateway, which may be this node, that a request waits for its commit."""
 
     def recall_locks(self, gateway: NodeId, recall: Recall) -> None:
         """Deliver a recall to a gateway, which may be this node."""
