@@ -44,6 +44,8 @@ class AnnouncedLock:
     """The waiters that go before the request, which therefore waits for them too."""
     outlasting: set[UserLease] | None = None
     """While the request is withdrawn, the users that have outlasted it."""
+    gave_way: dict[Age | None, Keys] = field(default_factory=dict)
+    """The granted keys that aborted statements waited for. Their next attempts wait before any look-up."""
     waits_for_finished: bool = True
     """Whether the request waits for finished queries. If writers are shut out meanwhile, only its first try does."""
 
@@ -136,6 +138,8 @@ class AnnouncedLocks:
             waiter = self.waiters.get(user)
             is_repeated = attempt.waits.is_repeated and attempt.meta.attempt in lock.announcement.deadlocked
             if is_repeated or (user.lookups is None and waiter and self._waits_for_grant(waiter, lock)):
+                if waiter is not None and attempt.waits.is_repeated:
+                    lock.gave_way[user.age] = waiter.keys & lock.granted
                 attempt.on_wound(reasons.SCHEMA_CHANGED)
 
     def on_time(self) -> None:
@@ -223,6 +227,9 @@ class AnnouncedLocks:
     def _waiter_for(self, user: UserLease, keys: Keys) -> Waiter:
         """Several transactions may lock the same keys. Their row locks then decide which of them may write."""
         own = self.locks.get(user.attempt)
+        for lock in self.locks.values():
+            if user.age in lock.gave_way:
+                keys |= lock.gave_way[user.age]
         waiter = self.waiters.get(user) or Waiter(user, keys)
         waiter.keys = keys if own is None else keys - own.granted
         return waiter
