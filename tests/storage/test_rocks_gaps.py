@@ -45,6 +45,8 @@ def test_rocksdb_cursor_matches_the_memory_engine_across_deleted_and_overwritten
                 pairs = islice(cursor.iterate(start, end, reverse=reverse), 3)
                 assert list(pairs) == list(model.iterate(start, end, reverse=reverse))[:3]
                 assert cursor.seek(end) == model.cursor(keys[-1]).seek(end)
+                for low, count in ((start, 2), (start, 1), (rng.choice(keys), 50)):
+                    assert cursor.read(low, end, count) == model.cursor(keys[-1]).read(low, end, count)
         del cursor, pairs  # An iterator keeps the directory locked.
     with closing(RocksEngine(str(tmp_path / "db"))) as engine:
         assert list(engine.iterate(b"", b"z")) == model.image()

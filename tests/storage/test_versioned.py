@@ -8,11 +8,13 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
+from txndb.encoding.rows import join_rows
 from txndb.errors import InternalError
 from txndb.storage import deletions, mvcc, versioned
 from txndb.storage.engine import WriteBatch
@@ -75,6 +77,11 @@ def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: i
         ):
             assert page.rows == [(key, values[key]) for key in keys if values[key] is not None]
             assert max(timestamps[key] for key in keys) <= page.max_version_ts <= ts
+        joined = scanner.page(start, end, rng.choice((1, 3, 30)), reverse=reverse)
+        covered = [key for key in KEYS if joined.start <= key < joined.end]
+        assert keys[0] in covered and set(covered) <= set(keys)
+        assert joined.rows == join_rows([values[key] for key in covered if values[key] is not None])
+        assert max(timestamps[key] for key in covered) <= joined.newest <= ts
 
 
 def check_newest_values(engine: VersionedEngine, keys: list[bytes], now: int) -> None:
@@ -122,6 +129,25 @@ def test_scan_examines_only_live_rows_and_those_deleted_since_its_timestamp(reve
     for ts, count in ((7, 3), (8, 2)):
         page = mvcc.scan(engine, b"", KEY_MAX, ts, reverse=reverse)
         assert len(page.rows) == page.examined == count
+
+
+def test_deletions_reach_the_history_in_key_order() -> None:
+    engine = migrated(MemoryEngine())
+    write(engine, KEYS, 1, b"v")
+    with patch.object(engine.physical, "write") as physical_write:
+        write(engine, KEYS, 2, None)
+    (batch,) = physical_write.call_args.args
+    history = [data_key(key, ts) for key in KEYS for ts in (2, 1)]
+    assert [key for _, key, _ in batch.ops if key in history] == sorted(history)
+
+
+@pytest.mark.parametrize("value", [WIDE, WIDE[1:]], ids=["in the history", "live"])
+def test_page_ends_when_it_is_full(value: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mvcc, "SCAN_PAGE_BYTES_MAX", 3 * len(value))
+    engine = migrated(MemoryEngine())
+    write(engine, KEYS, 1, value)
+    page = mvcc.Scanner(engine, b"", KEY_MAX, 1).page(b"", KEY_MAX)
+    assert (page.rows, page.end) == (join_rows([value] * 3), KEYS[2] + b"\0")
 
 
 def test_store_keeps_the_old_layout_until_its_migration_begins() -> None:

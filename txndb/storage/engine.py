@@ -75,6 +75,9 @@ class Cursor(Protocol):
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """Like `Reader.iterate`, up to the cursor's end at most. The cursor's next use invalidates the iterator."""
 
+    def read(self, start: bytes, end: bytes, count_max: int) -> tuple[list[bytes], list[bytes]]:
+        """Return the keys and the values of the first pairs that `iterate` would yield. The values must be small."""
+
 
 class Engine(Reader, Protocol):
     """An ordered, crash-consistent key-value store."""

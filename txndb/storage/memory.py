@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Iterator
+from itertools import islice
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -148,6 +149,10 @@ class _Cursor:
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         data = self._map
         return ((key, data[key]) for key in data.irange(start, end, inclusive=(True, False), reverse=reverse))
+
+    def read(self, start: bytes, end: bytes, count_max: int) -> tuple[list[bytes], list[bytes]]:
+        keys = list(islice(self._map.irange(start, end, inclusive=(True, False)), count_max))
+        return keys, [self._map[key] for key in keys]
 
 
 class _Scan:

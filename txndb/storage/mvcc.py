@@ -390,12 +390,31 @@ class Scanner:
         The page ends after examining `keys_max` keys, or at about `SCAN_PAGE_BYTES_MAX` bytes. With `reverse`, it has
         the last rows of the span, but still in ascending order.
         """
+        if reverse or self._deleted is None or self._deleted:
+            return self._join(
+                self._entries(start, end, reverse=reverse), start, end, keys_max, reverse=reverse
+            )
+        live_keys, entries = self._live.read(*_live_span(start, end), keys_max)
+        newest = min(entries, default=_NO_VERSION)
+        if newest >= self._stamp:  # Every live row is visible, so none needs the history.
+            rows = join_rows([entry[8:] if entry[8] else entry[9:] for entry in entries])
+            if len(rows) < SCAN_PAGE_BYTES_MAX:
+                page_end = user_key(live_keys[-1]) + b"\x00" if len(entries) == keys_max else end
+                return JoinedPage(
+                    rows, start, page_end, max(timestamp_of(newest), self._deleted_ts), is_current=True
+                )
+        return self._join(zip(live_keys, entries, strict=True), start, end, keys_max, reverse=False)
+
+    def _join(
+        self, entries: Iterator[Pair], start: bytes, end: bytes, keys_max: int, *, reverse: bool
+    ) -> JoinedPage:
+        """Make a page row by row, because any version from the history may be wide enough to fill it."""
         stamp = self._stamp
         values: list[bytes] = []
         newest = _NO_VERSION
         size = 0
         used_history = self._deleted is None
-        for examined, (live_key, candidate) in enumerate(self._entries(start, end, reverse=reverse), 1):
+        for examined, (live_key, candidate) in enumerate(entries, 1):
             entry = candidate
             if entry < stamp:
                 entry = self._look_up(live_key)

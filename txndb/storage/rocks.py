@@ -238,13 +238,12 @@ class RocksEngine:
 
     def write(self, batch: WriteBatch) -> None:
         native = RocksBatch(raw_mode=True)
-        put = native.put
         deleted: list[bytes] = []
         for kind, key, value in batch.ops:
             if kind == PUT:
-                put(key, value)
+                native[key] = value
             elif kind == DELETE:
-                native.delete(key)
+                del native[key]
                 deleted.append(key)
             elif key < value:
                 native.delete_range(key, value)

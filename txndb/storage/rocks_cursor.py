@@ -107,6 +107,22 @@ class RocksCursor:
             values.append(value() if current == key else None)
         return values
 
+    def read(self, start: bytes, end: bytes, count_max: int) -> tuple[list[bytes], list[bytes]]:
+        at = self._at
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        key = self.seek(start)
+        for _ in range(count_max):
+            if key >= end:
+                break
+            keys.append(key)
+            values.append(at.value())
+            at.next()
+            key = at.key() or self._resume(key + b"\0")
+        if keys:
+            self._passed = keys[-1] + b"\0"
+        return keys, values
+
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         return self._backward(start, end) if reverse else self._forward(start, end)
 

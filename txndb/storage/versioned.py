@@ -185,9 +185,6 @@ class VersionedEngine:
                 newest_stamp = b""  # The batch has a newer version.
             elif entry:
                 newest_stamp = entry[:8]
-                if stamp < newest_stamp:
-                    history_ops.append((PUT, key[:-8] + newest_stamp, entry[8:]))
-                    moved_bytes += len(key) + len(entry)
             elif (entry is None and stamp < deleted_stamp) or is_cleared:
                 newest_stamp = stamp
             else:
@@ -211,6 +208,10 @@ class VersionedEngine:
             else:
                 history_ops.append((PUT, key, stored))
                 live_ops.append((PUT, live_key, IN_HISTORY))
+            if entry and stamp < newest_stamp:
+                # The superseded version comes last, because RocksDB inserts ascending keys twice as fast.
+                history_ops.append((PUT, key[:-8] + newest_stamp, entry[8:]))
+                moved_bytes += len(key) + len(entry)
         batch.add(live_ops, moved_bytes)
         self.moved_bytes += moved_bytes
         if deleted_keys:
