@@ -158,6 +158,34 @@ def test_key_set_finds_the_first_repeated_key(seed):
     assert [key for page in key_set.sorted_pages() for key in page] == sorted(set(added))
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_key_set_of_mostly_ascending_keys_matches_a_set(seed, monkeypatch):
+    monkeypatch.setattr(write_buffer, "APPENDED_KEYS_MIN", 4)
+    rng = Random(seed)
+    budget = MemoryBudget(NodeLimits(write_buffer_bytes=2000))
+    key_set = KeySet(budget, None)
+    added = set()
+    last = 0
+    for _ in range(120):
+        first = rng.choice((last + 1, last + 1, last + 2, last, rng.randint(0, last)))
+        numbers = sorted(rng.choice((rng.sample, rng.choices))(range(first, first + 9), k=rng.randint(1, 8)))
+        last = max(last, *numbers)
+        keys = [b"%05d" % number for number in numbers]
+        if len(keys) == 1:
+            key_set.add(keys[0])
+        elif rng.random() < 0.2:
+            key_set.add_all(keys)
+        else:
+            repeated = [
+                position for position, key in enumerate(keys) if key in added or key in keys[:position]
+            ]
+            assert key_set.add_distinct(keys) == min(repeated, default=None)
+        added.update(keys)
+        assert budget.spillable_bytes <= 2000
+    assert set(key_set.among([b"%05d" % number for number in range(last + 2)])) == added
+    assert [key for page in key_set.sorted_pages() for key in page] == sorted(added)
+
+
 def test_values_retained_for_savepoints_count_toward_the_size_limit():
     buffer, _ = new_buffer(transaction_bytes=250)
     for _ in range(2):

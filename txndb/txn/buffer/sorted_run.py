@@ -68,7 +68,7 @@ def _fingerprints(keys: Iterable[bytes]) -> bytes:
 
 
 class SortedRun:
-    """A scratch file of versions. It is filled in key order, and then only read."""
+    """A scratch file of versions. It is filled in key order, and its blocks never change."""
 
     def __init__(self, scratch: Scratch, level: int) -> None:
         self.level = level
@@ -104,6 +104,14 @@ class SortedRun:
             self._count(epoch, len(keys), bytes_of(writes))
         else:
             versions = self._interleave(layers)
+        self._write_blocks(versions)
+
+    def append_keys(self, keys: list[bytes]) -> None:
+        """Add keys without values in epoch 0. They must ascend, and be above all earlier ones."""
+        self._count(0, len(keys), sum(map(len, keys)))
+        self._write_blocks(Versions(keys, [None] * len(keys), 0))
+
+    def _write_blocks(self, versions: Versions) -> None:
         for first in range(0, len(versions.keys), BLOCK_WRITES_MAX):
             self._write(versions.between(first, first + BLOCK_WRITES_MAX))
 

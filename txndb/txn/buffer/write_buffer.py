@@ -36,6 +36,8 @@ MEMTABLE_VERSIONS_MAX: Final = 131_072
 """The most writes that spill at once, whatever the budget. The event loop waits about 0.1 s for them."""
 PAGE_KEYS = 4096
 SHORT_PAGE_KEYS = 32
+APPENDED_KEYS_MIN = 64
+"""Fewer keys do not get a block of their own, because each block takes memory."""
 UNLIMITED: Final = NodeLimits(transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize)
 """The limits of a buffer that only serves to sort or to look up keys."""
 MERGE_SPEED: Final = 2
@@ -120,6 +122,18 @@ class WriteBuffer:
             self.has_writes = True
             if memtable.size_bytes + VERSION_MEMORY_BYTES * memtable.version_count > self._check_above_bytes:
                 self._check()
+
+    def append_keys(self, keys: list[bytes]) -> None:
+        """Put None at ascending keys that are above all earlier ones, in a buffer without savepoints or limits.
+
+        Once the buffer has spilled, they extend its last run, and so are never sorted or merged.
+        """
+        spilled = self._spilled
+        if spilled is None or not spilled.runs or spilled.is_merging or len(keys) < APPENDED_KEYS_MIN:
+            self.put_all(dict.fromkeys(keys))
+        else:
+            spilled.runs[-1].append_keys(keys)
+            self._check()
 
     def _memory_bytes(self) -> int:
         return self._memtable.size_bytes + VERSION_MEMORY_BYTES * self._memtable.version_count
