@@ -101,6 +101,22 @@ def test_new_tables_and_expression_indexes_are_analyzed_promptly(world):
     assert world.node(1).sql.services.statistics.cache.summaries == before
 
 
+def test_add_primary_key_keeps_the_statistics_unless_the_rows_were_replaced(world):
+    for name in ("kept", "emptied"):
+        world.at(1, f"CREATE TABLE {name} AS SELECT g AS k, g % 5 AS v FROM generate_series(1, 200) g")
+    world.wait(4)
+    world.at(1, "BEGIN", "ALTER TABLE kept ADD PRIMARY KEY (k, v)", "ROLLBACK")
+    world.at(1, "ALTER TABLE kept ADD PRIMARY KEY (k)")
+    world.at(1, "BEGIN", "TRUNCATE emptied", "ALTER TABLE emptied ADD PRIMARY KEY (k)", "COMMIT")
+    world.wait(8)
+    assert counters(world, 2, "n_live_tup, n_mod_since_analyze, autoanalyze_count", "kept") == (200, 0, 1)
+    assert planner_stats(world, 2, "kept").columns[1].distinct == 5
+    assert (
+        world.at(2, "SELECT relpages, reltuples FROM pg_class WHERE relname LIKE 'kept%'") == [(1, 200)] * 2
+    )
+    assert counters(world, 2, "n_live_tup", "emptied") == (0,)
+
+
 def test_a_restored_table_is_analyzed(world):
     world.at(1, FILL.format(1, 100), "BACKUP TABLE t INTO '/backups'", "DROP TABLE t")
     world.at(1, "RESTORE TABLE t FROM LATEST IN '/backups'")

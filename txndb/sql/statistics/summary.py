@@ -78,6 +78,20 @@ class Analyzed(Counted, frozen=True):
         return replace(new, analyze_us=self.at_us, analyze_count=old.analyze_count + 1)
 
 
+class Rekeyed(msgspec.Struct, frozen=True):
+    """An event that records that the same rows have moved to another primary index, so their statistics still hold."""
+
+    old_index_id: int
+    new_index_id: int
+    index_size: tuple[int, int]
+    """The rows and bytes of the new index, which is the table's only one."""
+
+    def applied_to(self, old: TableSummary) -> TableSummary:
+        if old.index_id != self.old_index_id:
+            return old
+        return replace(old, index_id=self.new_index_id, index_sizes={self.new_index_id: self.index_size})
+
+
 class Vacuumed(msgspec.Struct, frozen=True):
     """An event that records that VACUUM was run on the table."""
 
@@ -104,7 +118,7 @@ class Claimed(msgspec.Struct, frozen=True):
         return replace(old, claimed_by=self.node, claimed_until_us=self.until_us)
 
 
-Event = Changes | Counted | Vacuumed | Claimed
+Event = Changes | Counted | Rekeyed | Vacuumed | Claimed
 
 
 def after(summary: TableSummary, events: list[Event]) -> TableSummary:

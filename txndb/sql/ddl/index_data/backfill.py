@@ -264,15 +264,22 @@ def deferrable_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
 
 
 async def each_row(
-    c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any], view: ReadView | None = None
+    c: DdlContext,
+    codec: TableCodec,
+    fn: Callable[[list[Row]], Any],
+    view: ReadView | None = None,
+    *,
+    decode_page: Callable[[bytes], list[Row]] | None = None,
 ) -> None:
     """Scan the whole table, and call `await fn(rows)` for each batch of rows.
 
     The scan sees the transaction's own writes, and keeps the table's key spans locked, so that no row can be inserted
     without its index entry (rule D7). If `view` is given, the scan reads through it instead of the transaction.
+    `decode_page` replaces the codec's function for the rows that arrive in pages.
     """
     await c.concurrency.before_locking_rows(c.catalog, () if view else (codec.table.id,))
     view = view or c.txn
+    decode_page = decode_page or codec.decode_page
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
     for start, end in codec.primary.spans:
         if pages is None or not view.can_push_down(start, end):
@@ -281,7 +288,7 @@ async def each_row(
         else:
             async for batch in view.scan(start, end, program=pages((), None)):
                 for _, page in batch:
-                    await fn(codec.decode_page(page))
+                    await fn(decode_page(page))
 
 
 class NewEntries:
@@ -299,16 +306,20 @@ class NewEntries:
         self._duplicate = duplicate
         self._env = x.env
         self._seen = {index.id: x.new_key_set() for index in indexes}
+        self.row_count = 0
+        self.primary_key_bytes = 0
 
     def of(self, rows: list[Row]) -> list[Write]:
         """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key."""
         codec = self._codec
+        self.row_count += len(rows)
         made: list[Write] = []
         taken: list[tuple[int, IndexCodec]] = []
         for index in self._indexes:
             held = index.rows_held(rows)
             if index.primary:
                 keys = index.unique_keys(rows)
+                self.primary_key_bytes += sum(map(len, keys))
                 made += zip(keys, map(codec.encode, rows), strict=True)
                 if not codec.table.has_primary_key:
                     continue
@@ -355,11 +366,12 @@ async def rewrite_table(
     change: Transform | None = None,
     *,
     computed: Sequence[IndexDesc] | None = None,
-) -> None:
+) -> tuple[int, int]:
     """Rewrite a table: copy all rows of `old` into the primary and secondary indexes of `new`.
 
     `change`, if given, transforms each batch of rows on the way. The indexes of `old` are marked for deletion.
     With `computed`, only the expressions of those indexes are evaluated, and `change` must supply the other values.
+    Return the number of rows, and the bytes of their primary keys.
     """
     # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
@@ -385,6 +397,7 @@ async def rewrite_table(
         c.discard(old, *old.all_indexes)
         if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
             await _hide_rewrite_from_slots(c, old, new, writer)
+    return entries.row_count, entries.primary_key_bytes
 
 
 def check_entries_stay(c: DdlContext, before: Catalog) -> None:

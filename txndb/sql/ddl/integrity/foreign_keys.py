@@ -18,6 +18,7 @@ from txndb.sql.catalog.inheritance import ancestors_of, hierarchy_of, table_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
 from txndb.sql.ddl.index_data.backfill import each_row
+from txndb.sql.ddl.integrity.distinct_rows import DistinctRows
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.constraints.foreign_keys import Reference, are_alike, check_children, uncovered_rows
 from txndb.sql.executor.table import TableCodec
@@ -111,10 +112,14 @@ async def test_rows(
     if view is None:
         parents = hierarchy_of(c.catalog, parent) if parent.strategy else [parent]
         await c.concurrency.before_locking_rows(c.catalog, [one.id for one in (table, *parents)])
-    await each_row(c, TableCodec(table), report_first_violation if desc.has_period else collect_keys, view)
+    codec = TableCodec(table)
+    if desc.has_period:
+        await each_row(c, codec, report_first_violation, view)
+        return
+    await each_row(c, codec, collect_keys, view, decode_page=DistinctRows(codec, desc.columns).decode_page)
     for keys in referenced_keys.sorted_pages():
         if None in await (view or c.txn).get(keys, Lock.SHARED):
-            await each_row(c, TableCodec(table), report_first_violation, view)
+            await each_row(c, codec, report_first_violation, view)
             return
         await c.x.yield_to_loop(len(keys))
 

@@ -46,6 +46,7 @@ from txndb.sql.ddl.relations.exclusions import add_exclusion, add_temporal_key
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
+from txndb.sql.statistics.summary import Rekeyed
 from txndb.txn.api import ReadView
 
 # --- ADD
@@ -179,7 +180,10 @@ async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey
     )
     changed = replace(table, columns=columns, primary=primary, has_primary_key=True, indexes=indexes)
     changed = await c.with_new_index_ids(changed)
-    await rewrite_table(c, table, changed)
+    index_size = await rewrite_table(c, table, changed)
+    # Rebuilt indexes and new buckets have to be measured, so those tables are analyzed again.
+    if c.info.running is not None and not (changed.indexes or primary.buckets):
+        c.info.running.add_table_event(table.id, Rekeyed(table.primary.id, changed.primary.id, index_size))
     return changed
 
 
