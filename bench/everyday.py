@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from random import Random
-from statistics import geometric_mean
+from statistics import fmean, geometric_mean
 
 import psycopg
 from aged import Connection, format_ratio
@@ -20,6 +20,7 @@ from psycopg.rows import TupleRow
 from support.clusters import temporary_cluster
 from support.postgres import find_postgres, temporary_postgres
 from support.processor import processor_ms, settle
+from support.rounds import alternate, ratio_of
 
 CUSTOMERS = 2000
 WORDS = 300
@@ -127,17 +128,16 @@ def run_round(connection: Connection, pid: int, calls: list[Statement]) -> tuple
     return spent_ms, [sorted(cursor) for cursor in cursors if cursor.description]
 
 
-def measure(servers: list[tuple[Connection, int]], name: str) -> list[float]:
-    """Return an operation's mean cost on each server. The rounds alternate between them, and the first is not timed."""
+def measure(servers: list[tuple[Connection, int]], name: str) -> list[list[float]]:
+    """Return an operation's mean cost on each server in each round, except for a first round that is not timed."""
     rng = Random(name)
-    rounds = []
-    for _ in range(1 + ROUNDS):
-        calls = [statement for _ in range(CALLS) for statement in OPERATIONS[name](rng)]
-        costs_ms, answers = zip(*[run_round(*server, calls) for server in servers], strict=True)
-        if answers[0] != answers[1]:
-            raise SystemExit(f"txndb and PostgreSQL give different answers for the operation: {name}")
-        rounds.append(costs_ms)
-    return [sum(costs_ms) / (ROUNDS * CALLS) for costs_ms in zip(*rounds[1:], strict=True)]
+    calls = [
+        [statement for _ in range(CALLS) for statement in OPERATIONS[name](rng)] for _ in range(1 + ROUNDS)
+    ]
+    ours, theirs = alternate(servers, len(calls), lambda server, turn: run_round(*server, calls[turn]))
+    if [answers for _, answers in ours] != [answers for _, answers in theirs]:
+        raise SystemExit(f"txndb and PostgreSQL give different answers for the operation: {name}")
+    return [[spent_ms / CALLS for spent_ms, _ in rounds[1:]] for rounds in (ours, theirs)]
 
 
 def main() -> None:
@@ -159,10 +159,11 @@ def main() -> None:
         costs = {name: measure([(ours, pid), (theirs, theirs.info.backend_pid)], name) for name in OPERATIONS}
     lines = ["| Operation | txndb, ms | PostgreSQL, ms | Ratio |", "|---" * 4 + "|"]
     for name, (ours_ms, theirs_ms) in costs.items():
-        lines.append(
-            f"| {name} | {ours_ms:.2f} | {theirs_ms:.2f} | {format_ratio(ours_ms / theirs_ms, RATIO_MAX)} |"
-        )
-    mean = geometric_mean(ours_ms / theirs_ms for ours_ms, theirs_ms in costs.values())
+        ratio = ratio_of(ours_ms, theirs_ms)
+        missed = " **missed**" if fmean(ours_ms) > RATIO_MAX * fmean(theirs_ms) else ""
+        lines.append(f"| {name} | {fmean(ours_ms):.2f} | {fmean(theirs_ms):.2f} | {ratio:.2f}{missed} |")
+    # The goals concern total times, in which a rare miss of a cache has its full weight.
+    mean = geometric_mean(sum(ours_ms) / sum(theirs_ms) for ours_ms, theirs_ms in costs.values())
     text = "\n".join([*lines, f"| geometric mean | | | {format_ratio(mean, MEAN_RATIO_MAX)} |"]) + "\n"
     print(text)
 

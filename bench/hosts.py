@@ -17,6 +17,7 @@ from support.clusters import temporary_cluster
 from support.delay import delayed
 from support.postgres import postgresql
 from support.processor import settle
+from support.rounds import positive, ratio_of
 from support.transactions import (
     SPLIT,
     TPCC,
@@ -25,8 +26,7 @@ from support.transactions import (
     check_tpcc,
     execute,
     load,
-    prepare_gateways,
-    run,
+    rates_in_turns,
 )
 
 from txndb.tools.localcluster import HOST, LocalCluster, LocalNode, free_port
@@ -47,6 +47,9 @@ SHARE_AT_1_MS_MIN = 0.8
 """The goal for updates and transfers at an error of 1 ms, as a share of their throughput with a shared clock."""
 WAIT_AT_10_MS_MAX = 1.3
 """The goal for the latency of an update with 18 clients at an error of 10 ms, relative to that with one client."""
+
+Results = dict[tuple[str, int], list[list[float]]]
+"""For each case, the throughput of each system in each round."""
 
 
 @contextmanager
@@ -73,7 +76,7 @@ def cluster(error_us: int) -> Iterator[list[LocalNode]]:
         yield second.nodes
 
 
-def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] | None:
+def measure(options: argparse.Namespace) -> Results | None:
     """Return each case's throughput at each of the errors and on PostgreSQL, or None if that is not installed."""
     with ExitStack() as stack:
         peer = stack.enter_context(postgresql(round_trip_s=ROUND_TRIP_S))
@@ -92,40 +95,30 @@ def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] |
                 for nodes in clusters:
                     execute(nodes[0].url, SPLIT)
             settle([node.info.pid for nodes in clusters for node in nodes], quiet_s=1, bound_s=15)
-            gateways = [prepare_gateways(workload, urls) for urls in sides]
-            rounds = [
-                [
-                    run(workload, urls[turn % 3 :] + urls[: turn % 3], clients, options.seconds)
-                    for urls in gateways
-                ]
-                for turn in range(options.rounds)
-            ]
-            results[name, clients] = [
-                median(outcome.per_second for outcome in outcomes) for outcomes in zip(*rounds, strict=True)
-            ]
-            print(
-                name, clients, [round(rate) for rate in results[name, clients]], file=sys.stderr, flush=True
-            )
+            rates = rates_in_turns(workload, sides, clients, options.rounds, options.seconds)
+            results[name, clients] = rates
+            print(name, clients, [round(median(side)) for side in rates], file=sys.stderr, flush=True)
         for urls in sides:
             check_tpcc(urls[0])
         return results
 
 
-def format_results(results: dict[tuple[str, int], list[float]]) -> str:
+def format_results(results: Results) -> str:
     lines = [
         "| Workload, /s | Clients | Shared clock | Error of 1 ms | Error of 10 ms | PostgreSQL | 1 ms / shared "
         "| 1 ms / PostgreSQL |",
         "| --- " * 8 + "|",
     ]
     for (name, clients), rates in results.items():
-        share = rates[1] / rates[0]
-        missed = " **missed**" if name in ("update", "transfer") and share < SHARE_AT_1_MS_MIN else ""
-        cells = " | ".join(f"{rate:,.0f}" for rate in rates)
+        share = ratio_of(rates[1], rates[0])
+        missed = " **missed**" if name in ("update", "transfer") and share.mean < SHARE_AT_1_MS_MIN else ""
+        cells = " | ".join(f"{median(side):,.0f}" for side in rates)
         lines.append(
-            f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} | {rates[1] / rates[-1]:.2f} |"
+            f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} "
+            f"| {ratio_of(rates[1], rates[-1]):.2f} |"
         )
-    alone_ms = 1000 / results["update", 1][2]
-    together_ms = 1000 * CLIENTS / results["update", CLIENTS][2]
+    alone_ms = 1000 / median(results["update", 1][2])
+    together_ms = 1000 * CLIENTS / median(results["update", CLIENTS][2])
     missed = " **missed**" if together_ms > WAIT_AT_10_MS_MAX * alone_ms else ""
     lines += [
         "",
@@ -137,8 +130,8 @@ def format_results(results: dict[tuple[str, int], list[float]]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=positive, default=2)
+    parser.add_argument("--rounds", type=positive, default=6)
     options = parser.parse_args()
     results = measure(options)
     if results is None:

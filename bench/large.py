@@ -2,6 +2,7 @@
 
 By default it runs each step on one node and on PostgreSQL 15, for each number of rows. With --cluster, it restores a
 plain dump on three nodes, updates it while a leader is killed during the commit, backs it up, and restores it.
+The steps change their table, so each round runs all of them on a new server of each system.
 """
 
 from __future__ import annotations
@@ -10,16 +11,23 @@ import argparse
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
+from statistics import median
 
 import large_steps
 from large_cluster import Goal, cluster_goals
 from large_steps import Measurement, Step
+from support import ROOT
+from support.builds import BUILD_HELP, program_of
 from support.clusters import temporary_cluster
 from support.postgres import find_postgres, temporary_postgres
+from support.rounds import alternate, positive, ratio_of
 
 from txndb.server.config import parse_size
+from txndb.tools.localcluster import LocalCluster, LocalNode
 
 PEAK_PER_BUDGET_MAX = 700 / 512
 GROWTH_PER_ROW_MAX = 1.2
@@ -52,29 +60,60 @@ def on_postgresql(rows: int, options: argparse.Namespace) -> Results:
         return {step.name: large_steps.measure(url, None, step, options.width) for step in steps}
 
 
-def on_txndb(rows: int, options: argparse.Namespace, peer: Results) -> Results:
-    """Run the steps on a new node, and print a line of a Markdown table for each."""
-    print(
-        f"\n| {rows:,} rows | Processor, s | Relative to PostgreSQL | Peak, MB | Longest stall, s | Error |"
-    )
-    print("| --- " * 6 + "|")
+def on_txndb(program: Sequence[str], rows: int, options: argparse.Namespace) -> Results:
+    """Run the steps on a new node of a build."""
+
+    def define_node(cluster: LocalCluster, number: int) -> LocalNode:
+        return cluster.define_node(program=program)
+
     results = {}
-    with temporary_cluster(1, ["--memory", options.memory]) as cluster:
+    with temporary_cluster(1, ["--memory", options.memory], define_node=define_node) as cluster:
         (node,) = cluster.nodes
         large_steps.create_database(node.url, rows)
         for step in chosen_steps(rows, options.only, cluster.directory / "backups"):
-            result = large_steps.measure(node.url, node.info.pid, step, options.width)
-            results[step.name] = result
-            theirs = peer.get(step.name)
-            is_comparable = theirs is not None and not theirs.error and not result.error
-            ratio = f"{result.processor_s / theirs.processor_s:.1f}" if theirs and is_comparable else ""
-            print(
-                f"| {step.name} | {result.processor_s:.1f} | {ratio} | {result.peak_mb} | {result.stall_s:.2f} "
-                f"| {result.error[:60]} |",
-                flush=True,
-            )
-    print()
+            results[step.name] = large_steps.measure(node.url, node.info.pid, step, options.width)
+            print(f"{step.name}: {results[step.name].processor_s:.2f} s", file=sys.stderr, flush=True)
     return results
+
+
+def run_rounds(rows: int, options: argparse.Namespace) -> list[list[Results]]:
+    """Return the rounds of this checkout, of PostgreSQL, and of each other build."""
+    with ExitStack() as stack:
+        ours, *others = (
+            partial(on_txndb, stack.enter_context(program_of(build, ROOT)))
+            for build in (str(ROOT), *options.against)
+        )
+        return alternate([ours, on_postgresql, *others], options.rounds, lambda side, _: side(rows, options))
+
+
+def summary_of(rounds: list[Results]) -> Results:
+    """Return each step's median time, and the worst of its other figures."""
+    summary = {}
+    for name in rounds[0]:
+        times_s, peaks_mb, stalls_s, errors = zip(*(results[name] for results in rounds), strict=True)
+        error = max(errors, key=lambda text: (bool(text), not text.startswith(REFUSALS)))
+        summary[name] = Measurement(median(times_s), max(peaks_mb), max(stalls_s), error)
+    return summary
+
+
+def format_ratio(name: str, ours: list[Results], theirs: list[Results]) -> str:
+    if any(name not in results or results[name].error for results in ours + theirs):
+        return ""
+    ours_s, theirs_s = ([results[name].processor_s for results in side] for side in (ours, theirs))
+    return f"{ratio_of(ours_s, theirs_s):.2f}"
+
+
+def print_table(rows: int, ours: list[Results], others: dict[str, list[Results]]) -> None:
+    titles = " | ".join(f"Relative to {title}" for title in others)
+    print(f"\n| {rows:,} rows | Processor, s | {titles} | Peak, MB | Longest stall, s | Error |")
+    print("| --- " * (5 + len(others)) + "|")
+    for name, result in summary_of(ours).items():
+        ratios = " | ".join(format_ratio(name, ours, theirs) for theirs in others.values())
+        print(
+            f"| {name} | {result.processor_s:.1f} | {ratios} | {result.peak_mb} | {result.stall_s:.2f} "
+            f"| {result.error[:60]} |"
+        )
+    print()
 
 
 def size_goals(results: Results, peer: Results, steps: Sequence[Step], memory: str) -> Iterator[Goal]:
@@ -115,8 +154,10 @@ def growth_goal(smaller: Results, larger: Results, factor: float) -> Goal:
 def node_goals(options: argparse.Namespace) -> Iterator[Goal]:
     results = {}
     for rows in sorted(options.rows):
-        peer = on_postgresql(rows, options)
-        results[rows] = on_txndb(rows, options, peer)
+        ours, *others = run_rounds(rows, options)
+        print_table(rows, ours, dict(zip(("PostgreSQL", *options.against), others, strict=True)))
+        results[rows] = summary_of(ours)
+        peer = summary_of(others[0])
         yield from size_goals(results[rows], peer, chosen_steps(rows, options.only, Path()), options.memory)
     for smaller, larger in pairwise(results):
         yield growth_goal(results[smaller], results[larger], larger / smaller)
@@ -139,6 +180,10 @@ def main() -> int:
     parser.add_argument(
         "--only", default="", metavar="REGEX", help="after the load, run only the matching steps"
     )
+    parser.add_argument("--rounds", type=positive, default=3, help="for each size; --cluster runs once")
+    parser.add_argument(
+        "--against", nargs="+", default=[], metavar="BUILD", help=f"also compare with {BUILD_HELP}"
+    )
     parser.add_argument("--without-postgresql", action="store_true")
     parser.add_argument("--cluster", type=int, metavar="MB", help="use three nodes and a dump of this size")
     parser.add_argument("--memory", help="each node's budget; by default 512MB, or 1GB with --cluster")
@@ -147,8 +192,8 @@ def main() -> int:
     )
     options = parser.parse_args()
     if options.cluster:
-        if options.rows or options.only:
-            parser.error("--rows and --only cannot be used with --cluster")
+        if options.rows or options.only or options.against:
+            parser.error("--rows, --only and --against cannot be used with --cluster")
         return report(cluster_goals(options.cluster, options.width or 1000, options.memory or "1GB"))
     options.rows = options.rows or (100_000, 1_000_000)
     options.memory = options.memory or "512MB"

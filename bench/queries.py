@@ -9,7 +9,8 @@ import argparse
 import sys
 import time
 from collections.abc import Sequence
-from statistics import geometric_mean
+from statistics import geometric_mean, median
+from typing import NamedTuple
 
 import psycopg
 from shop import shop
@@ -17,13 +18,14 @@ from suite import Query, Suite
 from support.clusters import pids_of, temporary_cluster
 from support.postgres import temporary_postgres
 from support.processor import processor_ms
+from support.rounds import Ratio, alternate, ratio_of
 from tpch import tpch
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
 """Each suite with its default scale."""
 MODES = {"auto": "extra", "on": "columns only", "off": "rows"}
 """The values of `txndb.columnar`, with their names in the table's head."""
-ROUNDS = 3
+ROUNDS = 4
 ROUND_S = 0.1
 """The minimum length of a measurement round, in seconds.
 
@@ -72,18 +74,43 @@ class Server:
                 break
 
     def measure(self, query: Query) -> tuple[float, list[list[bytes | None]]]:
-        """Return the mean processor time of the fastest round in milliseconds, and the raw result rows."""
-        means = []
-        for _ in range(ROUNDS):
-            began, before_ms, runs = time.monotonic(), processor_ms(self.pids), 0
-            while not runs or time.monotonic() - began < ROUND_S:
-                result = self.connection.execute(query.text, query.values).pgresult
-                runs += 1
-            means.append((processor_ms(self.pids) - before_ms) / runs)
+        """Run one round, and return the query's mean processor time in milliseconds, and the raw result rows."""
+        began, before_ms, runs = time.monotonic(), processor_ms(self.pids), 0
+        while not runs or time.monotonic() - began < ROUND_S:
+            result = self.connection.execute(query.text, query.values).pgresult
+            runs += 1
+        mean_ms = (processor_ms(self.pids) - before_ms) / runs
         assert result is not None
-        return min(means), [
+        return mean_ms, [
             [result.get_value(r, c) for c in range(result.nfields)] for r in range(result.ntuples)
         ]
+
+
+class Comparison(NamedTuple):
+    ratio: Ratio
+    peer_ms: float
+    is_equal: bool
+
+    def __str__(self) -> str:
+        decimals = 2 if self.ratio.mean < 1 else 1
+        return f"{self.ratio:.{decimals}f}{'' if self.is_equal else ' **wrong answer**'}"
+
+
+def compare(server: Server, peer: Server, query: Query) -> Comparison:
+    """Run a query on both servers in turns. The first round fills the caches, and is not timed."""
+    ours, theirs = alternate([server, peer], 1 + ROUNDS, lambda side, _: side.measure(query))
+    ours_ms, answers = zip(*ours, strict=True)
+    theirs_ms, expected = zip(*theirs, strict=True)
+    return Comparison(ratio_of(ours_ms[1:], theirs_ms[1:]), median(theirs_ms[1:]), answers == expected)
+
+
+def table_of(queries: Sequence[Query], columns: dict[str, list[Comparison]]) -> str:
+    rows = [["Query", "PostgreSQL", *columns], ["---"] * (2 + len(columns))]
+    for query, *cells in zip(queries, *columns.values(), strict=True):
+        rows.append([query.name, f"{median(cell.peer_ms for cell in cells):,.2f} ms", *map(str, cells)])
+    means = [geometric_mean(cell.ratio.mean for cell in column) for column in columns.values()]
+    rows.append(["**geometric mean**", "", *(f"**{mean:.2g}**" for mean in means)])
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
 
 
 def run(suite: Suite, sizes: Sequence[int], modes: Sequence[str], changed_percent: int) -> tuple[str, bool]:
@@ -95,28 +122,19 @@ def run(suite: Suite, sizes: Sequence[int], modes: Sequence[str], changed_percen
         peer = Server(url)
         peer.load(suite)
         peer.prepare(suite, changed_percent)
-        expected = [peer.measure(query) for query in suite.queries]
-    rows = [[query.name, f"{ms:,.2f} ms"] for query, (ms, _) in zip(suite.queries, expected, strict=True)]
-    head = ["Query", "PostgreSQL"]
-    last, all_equal = ["**geometric mean**", ""], True
-    for size in sizes:
-        with temporary_cluster(size) as cluster:
-            server = Server(cluster.nodes[0].url, pids_of(cluster.nodes))
-            server.load(suite)
-            for mode in modes:
-                server.connection.execute(f"SET txndb.columnar = {mode}")
-                server.prepare(suite, changed_percent if mode == modes[0] else 0)
-                ratios = []
-                for row, query, (peer_ms, answer) in zip(rows, suite.queries, expected, strict=True):
-                    ms, actual = server.measure(query)
-                    ratios.append(ms / peer_ms)
-                    all_equal &= actual == answer
-                    verdict = "" if actual == answer else " **wrong answer**"
-                    row.append(f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{verdict}")
-                head.append(f"{size} node{'s' * (size > 1)}, {MODES[mode]}")
-                last.append(f"**{geometric_mean(ratios):.2g}**")
-    lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
-    return "\n".join(lines) + "\n", all_equal
+        columns = {}
+        for size in sizes:
+            with temporary_cluster(size) as cluster:
+                server = Server(cluster.nodes[0].url, pids_of(cluster.nodes))
+                server.load(suite)
+                for mode in modes:
+                    server.connection.execute(f"SET txndb.columnar = {mode}")
+                    server.prepare(suite, changed_percent if mode == modes[0] else 0)
+                    title = f"{size} node{'s' * (size > 1)}, {MODES[mode]}"
+                    columns[title] = [compare(server, peer, query) for query in suite.queries]
+    return table_of(suite.queries, columns), all(
+        cell.is_equal for column in columns.values() for cell in column
+    )
 
 
 def main() -> int:

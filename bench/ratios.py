@@ -18,6 +18,7 @@ from typing import NamedTuple
 from support.clusters import pids_of, temporary_cluster
 from support.postgres import postgresql, program
 from support.processor import settle
+from support.rounds import alternate, positive, ratio_of
 from support.transactions import (
     SPLIT,
     SYSBENCH,
@@ -27,7 +28,7 @@ from support.transactions import (
     check_tpcc,
     execute,
     load,
-    prepare_gateways,
+    rates_in_turns,
     run,
 )
 
@@ -47,6 +48,7 @@ class Case(NamedTuple):
 
 CASES = (
     *(Case(name, TPCC_CLIENTS, 0.4) for name in TPCC),
+    Case("tpcc-simple", TPCC_CLIENTS, 0.42),
     Case("select", CLIENTS, 0.7),
     Case("select", 63, 1.0),
     Case("tpcb", CLIENTS, 0.4),
@@ -69,23 +71,18 @@ def prepare(nodes: list[LocalNode], name: str) -> None:
 
 
 def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace) -> str:
-    """Measure a workload's throughput on txndb (`urls`) and on PostgreSQL (`peer`), and return the table row.
-
-    The txndb nodes are rotated between rounds, so that a single client connects to a different node each time.
-    """
-    workload, rounds = WORKLOADS[case.workload], []
-    urls = prepare_gateways(workload, urls)
-    prepare_gateways(workload, [peer])  # PostgreSQL gets the same warm-up.
-    for turn in range(options.rounds):
-        first = turn % len(urls)
-        sides = (urls[first:] + urls[:first], [peer] * len(urls))
-        rounds.append([run(workload, side, case.clients, options.seconds).per_second for side in sides])
+    """Measure a workload's throughput on txndb (`urls`) and on PostgreSQL (`peer`), and return the table row."""
+    workload = WORKLOADS[case.workload]
+    ours, theirs = rates_in_turns(
+        workload, [urls, [peer] * len(urls)], case.clients, options.rounds, options.seconds
+    )
     if workload.is_tpcc:
         check_tpcc(urls[0])
-    ours, theirs = map(median, zip(*rounds, strict=True))
-    ratio = f"{ours / theirs:.2f}{' **missed**' if ours / theirs < (case.goal or 0) else ''}"
+    ratio = ratio_of(ours, theirs)
+    missed = " **missed**" if ratio.mean < (case.goal or 0) else ""
     return (
-        f"| {workload.title} | {case.clients} | {ours:,.0f} | {theirs:,.0f} | {ratio} | {case.goal or '–'} |"
+        f"| {workload.title} | {case.clients} | {median(ours):,.0f} | {median(theirs):,.0f} "
+        f"| {ratio:.2f}{missed} | {case.goal or '–'} |"
     )
 
 
@@ -93,7 +90,7 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
     """Return the table of results, or None if PostgreSQL is not installed."""
     lines = [
         f"Three nodes, {os.cpu_count()} cores, clients on the same machine; "
-        f"median of {options.rounds} runs of {options.seconds} s.",
+        f"{options.rounds} rounds of {options.seconds} s, with median rates and 95 % intervals.",
         "",
         "| Workload | Clients | txndb, /s | PostgreSQL, /s | Ratio | Goal |",
         "|---" * 6 + "|",
@@ -133,18 +130,20 @@ def run_sustained_load(name: str, minutes: int, range_size: str | None) -> None:
         sides = load_cluster(used.nodes), load_cluster(new.nodes)
         for minute in range(1, minutes + 1):
             print(f"minute {minute}: {run(workload, sides[0], CLIENTS, 60).per_second:,.0f}/s", flush=True)
-        turns = [[run(workload, side, CLIENTS, TURN_S).count for side in sides] for _ in range(60 // TURN_S)]
-    ours, theirs = map(sum, zip(*turns, strict=True))
+        ours, theirs = alternate(
+            sides, 60 // TURN_S, lambda urls, _: run(workload, urls, CLIENTS, TURN_S).per_second
+        )
     print(
-        f"then {ours / 60:,.0f}/s, and a new cluster {theirs / 60:,.0f}/s: {ours / theirs:.2f} (goal {STEADY_MIN})"
+        f"then {median(ours):,.0f}/s, and a new cluster {median(theirs):,.0f}/s: "
+        f"{ratio_of(ours, theirs):.2f} (goal {STEADY_MIN})"
     )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("workloads", nargs="*", help=f"{', '.join(WORKLOADS)}; by default all")
-    parser.add_argument("--seconds", type=int, default=4)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=positive, default=2)
+    parser.add_argument("--rounds", type=positive, default=6)
     parser.add_argument("--minutes", type=int, help="run the first workload, by default update, this long")
     parser.add_argument("--range-size", help="with --minutes, the size at which ranges split, such as 1GB")
     options = parser.parse_args()

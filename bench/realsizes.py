@@ -1,7 +1,7 @@
 """Measures statements on large tables, and their effect on the latency of other clients. `make bench` runs it.
 
-Each statement runs once on three txndb nodes and once on PostgreSQL. Meanwhile three probe clients, each connected to
-a different txndb node, repeat `SELECT 1`, a single-row insert, and a read of a row that the statement uses.
+In each round, the statements run in turns on three new txndb nodes and on PostgreSQL. Meanwhile three probe clients,
+each connected to a different node, repeat `SELECT 1`, a single-row insert, and a read of a row that the statement uses.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from statistics import median
 
 import psycopg
 from run import number
 from support.clusters import leases_lost, temporary_cluster
 from support.pgbench import ProgramFailed, load_pgbench_tables
 from support.postgres import postgresql
+from support.rounds import in_turn, positive, ratio_of
 
 from txndb.host.platform import resident_bytes_of
 from txndb.tools.bench import percentile
@@ -27,6 +29,8 @@ from txndb.tools.localcluster import LocalNode
 
 ROWS = 300_000
 MANY_ROWS = 1_000_000
+ROUNDS = 3
+NODE_OPTIONS = ("--cache", "16MB")
 PAUSE_S = 0.005
 """The pause between two queries of a `Probe`, the background client whose latency is measured."""
 INSERT_S = 0.1
@@ -36,6 +40,7 @@ HEADING = (
     "txndb",
     "Floor",
     "PostgreSQL",
+    "Time / PostgreSQL's",
     "`SELECT 1`",
     "Insert",
     "Read of its rows",
@@ -178,23 +183,51 @@ def statements(rows: int, many: int) -> list[Statement]:
     ]
 
 
-def measure(statement: Statement, urls: list[str], nodes: list[LocalNode]) -> tuple[float, list[Probe], int]:
-    """Run a statement while background clients measure their latency.
+@dataclass
+class Outcome:
+    """What all rounds have measured for one statement."""
 
-    Return its duration in seconds, those clients, and the number of Raft elections that happened meanwhile.
-    """
-    before = leases_lost(nodes)
+    taken_s: list[float] = field(default_factory=list)
+    peer_s: list[float] = field(default_factory=list)
+    probes: list[list[Probe]] = field(default_factory=list)
+    elections: int = 0
+    failure: str = ""
+
+
+def measure(statement: Statement, urls: list[str]) -> tuple[float, list[Probe]]:
+    """Return a statement's duration in seconds, and the background clients that measured their latency meanwhile."""
     with running_probes(urls, statement.table) as probes:
         began_s = time.perf_counter()
         statement.run(urls[0])
         taken_s = time.perf_counter() - began_s
-    return taken_s, probes, leases_lost(nodes) - before
+    return taken_s, probes
 
 
-def line(
-    statement: Statement, taken_s: float, probes: list[Probe], elections: int, peer_s: float | None
-) -> str:
+def measure_txndb(statement: Statement, nodes: list[LocalNode], outcome: Outcome) -> None:
+    lost_before = leases_lost(nodes)
+    try:
+        taken_s, probes = measure(statement, [node.url for node in nodes])
+    except (psycopg.Error, ProgramFailed) as error:
+        outcome.failure = str(error).strip().splitlines()[-1]
+    else:
+        outcome.taken_s.append(taken_s)
+        outcome.probes.append(probes)
+        outcome.elections += leases_lost(nodes) - lost_before
+
+
+def pooled(rounds: tuple[Probe, ...]) -> Probe:
+    """Combine the latencies that one probe had in all rounds."""
+    taken_s = [seconds for probe in rounds for seconds in probe.taken_s]
+    return Probe(rounds[0].url, rounds[0].sql, taken_s, max(probe.error for probe in rounds))
+
+
+def line(statement: Statement, outcome: Outcome) -> str:
     """Format a statement's table row, and mark missed goals."""
+    if outcome.failure:
+        return f"| {statement.title} | **failed**: {outcome.failure} |{' – |' * 7}"
+    taken_s = median(outcome.taken_s)
+    peer_s = median(outcome.peer_s) if outcome.peer_s else None
+    probes = list(map(pooled, zip(*outcome.probes, strict=True)))
     value, peer = taken_s, peer_s
     if statement.rows:
         value, peer = statement.rows / taken_s, statement.rows / peer_s if peer_s else None
@@ -213,10 +246,11 @@ def line(
         f"{number(value)}{'' if statement.rows else ' s'}{' **missed**' if missed else ''}",
         floor if statement.floor else "–",
         "–" if peer is None else f"{number(peer)}{'' if statement.rows else ' s'}",
+        "–" if peer is None else f"{ratio_of(outcome.taken_s, outcome.peer_s):.1f}",
         probes[0].format_latency(0.99),
         f"{inserts.format_latency(0.99)}{' **missed**' if is_slow else ''}",
         probes[2].format_latency(1) if statement.table else "–",
-        str(elections),
+        str(outcome.elections),
     ]
     return f"| {' | '.join(cells)} |"
 
@@ -230,38 +264,43 @@ def large_result(url: str, pid: int) -> str:
             if count % 1000 == 0:
                 peak = max(peak, resident_bytes_of(pid))
     missed = " **missed**" if peak > 300e6 else ""
-    return f"| result of 1 GB, node's memory | {peak / 1e6:.0f} MB{missed} | <= 300 MB |{' – |' * 5}"
+    return f"| result of 1 GB, node's memory | {peak / 1e6:.0f} MB{missed} | <= 300 MB |{' – |' * 6}"
 
 
-def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
-    """Run all measurements, and return the table of results."""
-    lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
-    with temporary_cluster(3, ["--cache", "16MB"]) as cluster, postgresql() as peer:
-        ours = [node.url for node in cluster.nodes]
-        streamed = large_result(ours[0], cluster.nodes[0].info.pid)
-        for url in (ours[0], peer):
-            for text in PREPARE if url else ():
+def run_round(outcomes: dict[Statement, Outcome], many: int, turn: int) -> None:
+    """Run each statement on new servers of both systems, and add to its outcome."""
+    with temporary_cluster(3, NODE_OPTIONS) as cluster, postgresql() as peer:
+        urls = [url for url in (peer, cluster.nodes[0].url) if url]
+        for url in urls:
+            for text in PREPARE:
                 sql(text)(url)
-        for statement in statements(rows, many):
-            if only and statement.title.split()[0] not in ("COPY", "ANALYZE", *only.split(",")):
-                continue
-            if statement.table == "many":
-                for url in (ours[0], peer):
-                    if url:
-                        sql(f"CREATE TABLE many {COLUMNS}")(url)
-                        sql("CREATE INDEX many_k ON many (k)")(url)
-                        load("many", many)(url)
-            peer_s = measure(statement, [peer], [])[0] if peer else None
-            try:
-                taken_s, probes, elections = measure(statement, ours, cluster.nodes)
-            except (psycopg.Error, ProgramFailed) as e:
-                failed = str(e).strip().splitlines()[-1]
-                lines.append(f"| {statement.title} | **failed**: {failed} |{' – |' * 6}")
-            else:
-                lines.append(line(statement, taken_s, probes, elections, peer_s))
-            print(lines[-1], file=sys.stderr, flush=True)
-        lines.append(streamed)
-    heading = f"Three nodes, {os.cpu_count()} cores, clients on the same machine; each statement once."
+        for statement, outcome in outcomes.items():
+            for url in urls if statement.table == "many" else ():
+                sql(f"CREATE TABLE many {COLUMNS}")(url)
+                sql("CREATE INDEX many_k ON many (k)")(url)
+                load("many", many)(url)
+            for url in in_turn(urls, turn):
+                if url == peer:
+                    outcome.peer_s.append(measure(statement, [url])[0])
+                else:
+                    measure_txndb(statement, cluster.nodes, outcome)
+            print(line(statement, outcome), file=sys.stderr, flush=True)
+
+
+def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "", rounds: int = ROUNDS) -> str:
+    """Run all measurements, and return the table of results."""
+    outcomes = {
+        statement: Outcome()
+        for statement in statements(rows, many)
+        if not only or statement.title.split()[0] in ("COPY", "ANALYZE", *only.split(","))
+    }
+    for turn in range(rounds):
+        run_round(outcomes, many, turn)
+    lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
+    lines += [line(statement, outcome) for statement, outcome in outcomes.items()]
+    with temporary_cluster(3, NODE_OPTIONS) as cluster:
+        lines.append(large_result(cluster.nodes[0].url, cluster.nodes[0].info.pid))
+    heading = f"Three nodes, {os.cpu_count()} cores, clients on the same machine; median of {rounds} rounds."
     return "\n".join([heading, "", *lines]) + "\n"
 
 
@@ -270,13 +309,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--many", type=int, default=MANY_ROWS)
+    parser.add_argument("--rounds", type=positive, default=ROUNDS)
     parser.add_argument(
         "--only",
         default="",
         help="comma-separated first words of the statements to run; COPY and ANALYZE always run",
     )
     options = parser.parse_args()
-    print(run(options.rows, options.many, options.only))
+    print(run(options.rows, options.many, options.only, options.rounds))
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
     "scaleout": "scaleout.py",
     "hosts": "hosts.py",
-    "ratios": "ratios.py --seconds 3",
+    "ratios": "ratios.py",
     "processes": "processes.py",
     "everyday": "everyday.py",
     "shop": "queries.py shop --nodes 1 3",

@@ -3,8 +3,8 @@
 Data and clients grow in proportion to the cluster. A node is one thread, so a cluster with a core for each node is
 saturated when its busiest node is. *Capacity* is therefore one second divided by the processor time that the busiest
 node spends for each of the cluster's transactions, without its idle cost. *Efficiency* is the capacity for each node,
-relative to that of the first cluster. Sharing cores makes batches smaller and caches colder, most of all in large
-clusters.
+relative to that of the first cluster. Sharing cores makes batches smaller and caches colder. So a small cluster runs in
+as many independent copies at once as give about the number of processes of the largest one.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ import argparse
 import re
 import time
 from collections.abc import Callable
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from functools import partial
+from statistics import fmean
 
 from support.clusters import pids_of, temporary_cluster
 from support.pgbench import Workload, finish, start_pgbench
@@ -157,16 +159,24 @@ def milliseconds_per_second(nodes: list[LocalNode], action: Callable[[], int]) -
     ], count / seconds
 
 
-def transaction_costs_ms(name: str, size: int, warm_s: int) -> list[float]:
+def transaction_costs_ms(nodes: list[LocalNode], run: Round, warm_s: int) -> list[float]:
     """Return the processor time that each node spends for each of the cluster's transactions."""
-    with temporary_cluster(size, ["--memory=1GB"]) as cluster:
-        nodes = list(cluster.nodes)
-        run = WORKLOADS[name][1](nodes)
-        idle_ms, _ = milliseconds_per_second(nodes, lambda: time.sleep(3) or 0)
-        for _ in range(warm_s // ROUND_S):
-            run()
-        busy_ms, rate = milliseconds_per_second(nodes, lambda: run() + run())
+    idle_ms, _ = milliseconds_per_second(nodes, lambda: time.sleep(3) or 0)
+    for _ in range(warm_s // ROUND_S):
+        run()
+    busy_ms, rate = milliseconds_per_second(nodes, lambda: run() + run())
     return [(ms - min(idle_ms)) / rate for ms in busy_ms]
+
+
+def costs_of_copies(name: str, size: int, copies: int, warm_s: int) -> list[list[float]]:
+    """Load several clusters of one size, and then measure all of them at once."""
+    _, load = WORKLOADS[name]
+    with ExitStack() as stack, ThreadPoolExecutor(copies) as threads:
+        clusters = [
+            stack.enter_context(temporary_cluster(size, ["--memory=1GB"])).nodes for _ in range(copies)
+        ]
+        runs = list(map(load, clusters))
+        return list(threads.map(partial(transaction_costs_ms, warm_s=warm_s), clusters, runs))
 
 
 def main() -> None:
@@ -174,6 +184,9 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 9], help="the sizes of the clusters")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
     parser.add_argument("--warm", type=int, default=60, help="the seconds of load before the measurement")
+    parser.add_argument(
+        "--alone", action="store_true", help="run one copy of each size, which favours small ones"
+    )
     options = parser.parse_args()
     print(
         "| Workload | Nodes | Transaction, ms | Busiest node / mean | Capacity, transactions/s | Efficiency |"
@@ -182,10 +195,12 @@ def main() -> None:
     for name in options.workloads:
         per_node = []
         for size in options.nodes:
-            costs = transaction_costs_ms(name, size, options.warm)
-            per_node.append(1000 / max(costs) / size)
+            copies = 1 if options.alone else round(max(options.nodes) / size)
+            costs_by_copy = costs_of_copies(name, size, copies, options.warm)
+            per_node.append(fmean(1000 / max(costs) for costs in costs_by_copy) / size)
+            imbalance = fmean(max(costs) / fmean(costs) for costs in costs_by_copy)
             print(
-                f"| {WORKLOADS[name][0]} | {size} | {sum(costs):.1f} | {max(costs) * size / sum(costs):.2f} "
+                f"| {WORKLOADS[name][0]} | {size} | {fmean(map(sum, costs_by_copy)):.1f} | {imbalance:.2f} "
                 f"| {per_node[-1] * size:,.0f} | {per_node[-1] / per_node[0]:.2f} |",
                 flush=True,
             )

@@ -24,6 +24,8 @@ class Workload(NamedTuple):
     isolation: str = ""
     """The isolation level for both systems. If empty, each system uses its default."""
     is_tpcc: bool = False
+    is_simple: bool = False
+    """Whether TPC-C sends simple queries with literal values, instead of prepared statements."""
 
 
 class ProgramFailed(SystemExit):

@@ -11,6 +11,8 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from support.pgbench import Workload, finish, load_pgbench_tables, start, start_pgbench
+from support.rounds import alternate
+from support.simple_queries import SimpleClient
 from txndb.tools.bench import measure
 from txndb.tools.bench_client import Client, open_connection
 from txndb.tools.tpcc.inputs import Scale
@@ -56,7 +58,8 @@ TPCC = {
     f"tpcc-{level.split()[-1]}": Workload(f"TPC-C, {level.upper()}", isolation=level, is_tpcc=True)
     for level in ("read committed", "serializable")
 }
-WORKLOADS = PGBENCH | SYSBENCH | TPCC
+SIMPLE_TPCC = TPCC["tpcc-committed"]._replace(title="TPC-C, READ COMMITTED, simple queries", is_simple=True)
+WORKLOADS = PGBENCH | SYSBENCH | TPCC | {"tpcc-simple": SIMPLE_TPCC}
 
 
 class Outcome(NamedTuple):
@@ -83,8 +86,9 @@ def load(url: str, workloads: Sequence[Workload]) -> None:
     execute(url, "ANALYZE")  # It would otherwise run automatically, during the first measurements.
 
 
-def run_tpcc(isolation: str, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
-    terminals = [Client(urls[number % len(urls)], number, isolation) for number in range(clients)]
+def run_tpcc(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
+    client = SimpleClient if workload.is_simple else Client
+    terminals = [client(urls[number % len(urls)], number, workload.isolation) for number in range(clients)]
     for terminal in terminals:
         terminal.rand.seed()
     result = measure("tpcc", Tpcc(TPCC_SCALE), terminals, seconds)
@@ -119,7 +123,7 @@ def sysbench(test: str, url: str) -> list[str]:
 def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
     """Run a workload with prepared statements, its clients spread evenly over the URLs."""
     if workload.is_tpcc:
-        return run_tpcc(workload.isolation, urls, clients, seconds)
+        return run_tpcc(workload, urls, clients, seconds)
     shares = [(url, len(range(i, clients, len(urls)))) for i, url in enumerate(urls[:clients])]
     if workload.sysbench:
         pattern = r"transactions: +(\d+) +\(([\d.]+) per sec"
@@ -133,3 +137,18 @@ def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> 
         running = [start_pgbench(workload, url, seconds=seconds, clients=share) for url, share in shares]
     totals = [re.findall(pattern, finish(process))[0] for process in running]
     return Outcome(sum(int(count) for count, _ in totals), sum(float(rate) for _, rate in totals))
+
+
+def rates_in_turns(
+    workload: Workload, sides: Sequence[list[str]], clients: int, rounds: int, seconds: int
+) -> list[list[float]]:
+    """Return the throughput of each system in each round. `sides` has the URLs of each system.
+
+    The URLs are rotated between rounds, so that a single client connects to a different node each time.
+    """
+
+    def rate(urls: list[str], turn: int) -> float:
+        first = turn % len(urls)
+        return run(workload, urls[first:] + urls[:first], clients, seconds).per_second
+
+    return alternate([prepare_gateways(workload, urls) for urls in sides], rounds, rate)

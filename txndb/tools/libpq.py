@@ -88,6 +88,14 @@ class LibpqConnection(_OverLibpq):
             raise as_our_error(error) from error
         return [result.get_value(row, 0) for row in range(_check(result))]
 
+    def query_column(self, sql: bytes) -> list[bytes | None]:
+        """Like `fetch_column`, for a simple query."""
+        try:
+            result = self._pg.exec_(sql)
+        except psycopg.Error as error:
+            raise as_our_error(error) from error
+        return [result.get_value(row, 0) for row in range(_check(result))]
+
     def execute(self, sql: bytes) -> None:
         try:
             _check(self._pg.exec_(sql))

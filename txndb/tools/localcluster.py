@@ -61,10 +61,11 @@ class LocalNode:
         prefix: Sequence[str] = (),
         keyring: Keyring | None = None,
         advertise: str = "",
+        program: Sequence[str] = (),
     ) -> None:
         """`rpc`, `sql` and `http` are the addresses to listen on. `prefix` is a command that executes its arguments as
         the node's process, as `ip netns exec NAME` does. `keyring` secures the node. `advertise` is the address at
-        which other nodes reach it, if that is not `rpc`."""
+        which other nodes reach it, if that is not `rpc`. `program` is the command of another build of txndb."""
         self.number = number
         self.directory = directory
         self.log_path = directory / "node.log"
@@ -78,7 +79,7 @@ class LocalNode:
             self._options += ["--advertise", advertise]
         self.advertise = advertise
         self._listeners = (("--sql", sql), ("--rpc", rpc), ("--http", http))
-        self._prefix = list(prefix)
+        self._program = [*prefix, *(program or (sys.executable, "-m", "txndb.server"))]
         self._environment = {**os.environ, **environment} if environment else None
 
     @property
@@ -109,15 +110,7 @@ class LocalNode:
         if self.ready is not None:
             require_rocksdict(f"restart node {self.number} with its data")
         self.directory.mkdir(parents=True, exist_ok=True)
-        command = [
-            *self._prefix,
-            sys.executable,
-            "-m",
-            "txndb.server",
-            "start",
-            "--data",
-            str(self.directory / "data"),
-        ]
+        command = [*self._program, "start", "--data", str(self.directory / "data")]
         command += ["--ready-file", str(self.directory / "ready.json"), "--stop-with-stdin", *self._options]
         for option, address in self._listeners:
             command += [option, address]
