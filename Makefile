@@ -8,7 +8,7 @@ PYTHONS := /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 
 first_python_before = $(shell for python in $(PYTHONS); do \
 	$$python -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < ($(1), $(2)))' 2>/dev/null \
 	&& echo $$python && break; done)
-# Python 3.15 is the last resort, because it has neither storage on disk nor columnar copies.
+# Python 3.15 is the last resort, because it has no storage on disk.
 PYTHON ?= $(or $(call first_python_before,3,15),$(call first_python_before,4,0),python3)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -39,7 +39,7 @@ files_marked = $(shell grep -rlE --include='test_*.py' 'mark\.$(1)\b' tests | so
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 check lint golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-slow test-aged test-alone test-all test-live release-check durations records sqlalchemy-2.0 duckdb-1.5.6 duckdb-2.0.1 check lint golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -111,9 +111,10 @@ sqlalchemy-2.0: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ SQLAlchemy==2.0.30
 	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/client/test_sqlalchemy.py
 
-duckdb-1.5.6: $(STAMP)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ duckdb==1.5.6
-	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/fuzz/test_duckdb_passes.py tests/cluster/columnar/test_duckdb.py
+duckdb-1.5.6 duckdb-2.0.1: $(STAMP)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ $(subst -,==,$@)
+	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/fuzz/test_duckdb_passes.py tests/fuzz/test_columnar.py \
+		tests/cluster/columnar/test_duckdb.py
 
 golden: $(STAMP)
 	TXNDB_REWRITE_GOLDEN=1 $(PYTEST) -q -p no:randomly tests -m golden

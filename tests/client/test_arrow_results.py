@@ -12,7 +12,6 @@ import pytest
 
 import txndb
 from tests.support.client.fixtures import Connect
-from tests.support.skips import Capability, require
 from txndb import aio
 from txndb.client import Connection, Cursor, handover
 from txndb.sql.executor.operators.columnar import ArrowRows
@@ -27,11 +26,6 @@ INSERT INTO handed SELECT k, k % 2 = 0, -k, k * 9007199254740993, k / 10.0, k / 
     CASE k WHEN 1 THEN 1e-20 ELSE 1e12 END, '10000-01-01', 'infinity', '24:00' FROM generate_series(1, 20) k;
 INSERT INTO handed (k) VALUES (21)"""
 PLAIN = "SELECT tz, k, b, s, l, r, f, n, free, hundreds, t, v, c, y, d, at, ts, k FROM handed"
-
-
-@pytest.fixture(autouse=True, scope="module")
-def require_duckdb() -> None:
-    require(Capability.DUCKDB)
 
 
 @pytest.fixture(scope="module")

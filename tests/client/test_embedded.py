@@ -34,7 +34,6 @@ def test_forking_with_an_open_embedded_database_neither_hangs_the_child_nor_harm
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can fork safely while threads run")
 def test_forked_child_runs_on_rows_while_its_parent_uses_duckdb_and_on_copies_afterward():
-    require(Capability.DUCKDB)
     program = Path(__file__).with_name("forking.py")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", program, "duckdb"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

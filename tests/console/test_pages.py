@@ -12,7 +12,6 @@ import pytest
 from tests.support.cluster.clients import POSTGRES_18, WAITS, Client
 from tests.support.cluster.lease_world import dispose_worlds
 from tests.support.cluster.placement_world import PlaceWorld
-from tests.support.skips import Capability, require
 from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.console.console import PAGES, Console
 from txndb.console.history import SAMPLE_US, SAMPLES_MAX, Sample, Window, percentile_us, resample
@@ -239,7 +238,6 @@ def test_replication_page_and_metrics_show_slots_and_subscriptions():
 
 
 def test_copies_page_draws_the_stages_of_a_running_query(monkeypatch):
-    require(Capability.DUCKDB)
     world, run = ConsoleWorld(3, 3), TaskRunner._run
     may_end = asyncio.Event()
 

@@ -10,7 +10,6 @@ import pytest
 
 import txndb
 from tests.support.fuzz.budget import seeds
-from tests.support.skips import Capability, require
 from tests.support.sql.columnar_answers import answer
 from txndb.cluster.columnar.dispatch import LocalRead
 from txndb.cluster.columnar.stages import StagedRead
@@ -220,7 +219,6 @@ class QueryGenerator:
 @pytest.mark.fuzz
 @pytest.mark.parametrize(("read", "seed_count"), [(LocalRead, 6), (StagedRead, 2)])
 def test_columnar_and_row_engines_return_the_same_results(monkeypatch, read, seed_count):
-    require(Capability.DUCKDB)
     counts, run = Counter(), read.run
 
     async def counted(*args):

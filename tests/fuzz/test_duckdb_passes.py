@@ -151,8 +151,14 @@ class QueryGenerator:
 def outline(operator: dict) -> tuple:
     """Summarize the execution profile of a DuckDB plan node and its children, omitting times and estimates."""
     details = {key: value for key, value in operator.get("extra_info", {}).items() if "Estimated" not in key}
-    children = [outline(child) for child in operator.get("children", ())]
-    return operator.get("operator_name"), operator.get("result_set_size"), details, children
+    children = [outline(child) for child in operator.get("children", operator.get("operator", ()))]
+    keys = (
+        "operator_name",
+        "result_set_size",
+        "name",
+        "intermediate_size_bytes",
+    )  # DuckDB 2 has the last two.
+    return *map(operator.get, keys), details, children
 
 
 def execution(probe: DuckProbe, statement: Statement) -> tuple:

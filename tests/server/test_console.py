@@ -15,7 +15,6 @@ from selenium import webdriver
 from selenium.webdriver import ActionChains, Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
-from tests.support.skips import Capability, require
 from txndb.sim.cli import command as sim
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
@@ -88,7 +87,6 @@ def check_activity_pages(browser, cluster, home):
 
 
 def test_console_shows_cluster_activity_and_the_loss_of_two_nodes(browser, tmp_path):
-    require(Capability.DUCKDB)
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         home = f"http://{cluster.nodes[0].info.http}/"

@@ -8,7 +8,6 @@ import pytest
 from click.testing import CliRunner
 
 from txndb.cluster.columnar import dispatch
-from txndb.host import wheels
 from txndb.tools import analytics
 from txndb.tools.analytics import Branch, is_exact
 from txndb.tools.cli import demo
@@ -38,7 +37,6 @@ def test_analytics_demo_detects_a_partially_applied_bank_transfer() -> None:
 def test_analytics_demo_prints_the_pip_command_if_its_optional_dependencies_are_missing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(wheels, "PYTHON_HAS_ALL_WHEELS", True)
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
     done = CliRunner().invoke(demo, ["--analytics"])
     assert done.exit_code == 1 and "pip install 'txndb[columns]'" in done.output

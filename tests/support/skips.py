@@ -3,9 +3,9 @@
 A skip is allowed only if the test needs a capability that cannot be installed as a package, and a probe at the start
 of the run found that capability missing.
 
-On a Python for which rocksdict and DuckDB have no wheels, a test or module is skipped as soon as it fails with an error
+On a Python for which rocksdict has no wheel, a test or module is skipped as soon as it fails with an error
 that names the missing package. Only a test that would not see such an error must call `require`. On other Pythons,
-these packages always count as available, so their absence fails the tests.
+that package always counts as available, so its absence fails the tests.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ class Capability(Enum):
     PACKET_DELAYS = "kernel support for delaying packets"
     MOUNTS = "the privilege to mount a tmpfs"
     ROCKSDICT = "rocksdict for storage on disk, which needs Python 3.11 to 3.14"
-    DUCKDB = "DuckDB for columnar copies, which needs Python 3.11 to 3.14"
 
     @property
     def skip_reason(self) -> str:
@@ -46,7 +45,6 @@ class Capability(Enum):
 
 _ERRORS_WITHOUT = {
     Capability.ROCKSDICT: ("No module named 'rocksdict'", wheels.NO_ROCKSDICT),
-    Capability.DUCKDB: ("No module named 'duckdb'", wheels.NO_DUCKDB),
 }
 
 
@@ -66,8 +64,6 @@ def is_available(capability: Capability) -> bool:
     match capability:
         case Capability.ROCKSDICT:
             return not wheels.is_left_out("rocksdict")
-        case Capability.DUCKDB:
-            return not wheels.is_left_out("duckdb")
         case Capability.GIT_HISTORY:
             return _succeeds("git", "cat-file", "-e", FIRST_RELEASE)
         case Capability.USER_NAMESPACES:

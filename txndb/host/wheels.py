@@ -1,7 +1,6 @@
 """The dependencies that have no wheels for the newest Python, and the errors that say what to do about it.
 
-`pyproject.toml` leaves out rocksdict and DuckDB from Python 3.15 on. txndb then stores data only in memory, and runs
-all queries on rows.
+`pyproject.toml` leaves out rocksdict from Python 3.15 on. txndb then stores data only in memory.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from txndb.errors import StoreError
 
 PYTHON_HAS_ALL_WHEELS: Final = sys.version_info < (3, 15)
 NO_ROCKSDICT: Final = "storage on disk needs the package rocksdict"
-NO_DUCKDB: Final = "columnar copies need Python 3.11 to 3.14, for which DuckDB's tested versions have wheels"
 _OTHER_PYTHON: Final = (
     "Use Python 3.11 to 3.14: create an environment with `python3.14 -m venv DIR` or "
     "`uv venv --seed --python 3.14 DIR`, and install txndb there. In a clone, run `make clean venv PYTHON=python3.14`"

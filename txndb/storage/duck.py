@@ -32,6 +32,8 @@ _NODE_ERRORS: Final = (
     duckdb.CatalogException,
 )
 """The errors that another node may not have with the same query. The last means that a copy was dropped."""
+_RELATIONS_STREAM: Final = not duckdb.__version__.startswith("1.")
+"""DuckDB 1 computes a relation with parameters in full. DuckDB 2 copies the rows of any other result once more."""
 _INT128: Final = pa.binary(16)
 _HUGEINT_EXTENSION: Final = {
     "ARROW:extension:name": "arrow.opaque",
@@ -188,10 +190,15 @@ class DuckConnection:
     def begin(self, statement: Statement, string_bytes: int) -> None:
         """Start a query, whose result `fetch` returns in parts. Its strings are at most `string_bytes` long."""
         with _without_error_text():
-            self._cursor.execute(*statement)
-            strings = sum(str(column[1]) in ("VARCHAR", "BLOB") for column in self._cursor.description)
+            text, parameters = statement
+            result = (
+                self._cursor.sql(text, params=parameters)
+                if _RELATIONS_STREAM
+                else self._cursor.execute(text, parameters)
+            )
+            strings = sum(str(column[1]) in ("VARCHAR", "BLOB") for column in result.description)
             rows = BATCH_STRING_BYTES // max(1, strings * string_bytes)
-            self._reader = self._cursor.to_arrow_reader(max(1, min(rows, BATCH_ROWS)))
+            self._reader = result.to_arrow_reader(max(1, min(rows, BATCH_ROWS)))
 
     def fetch(self, size: int) -> tuple[Any, bool]:
         """Return the next `size` bytes or a little more of the result as an Arrow table, and whether it has ended."""

@@ -9,7 +9,7 @@ import sys
 
 import click
 
-from txndb.host import platform, wheels
+from txndb.host import platform
 from txndb.server.cli import fail, require_node_platform
 
 
@@ -67,8 +67,6 @@ def demo(
         )
     if regions and not platform.LINUX:
         fail("--regions needs Linux, where its proxy can tell which node has opened a connection", 1)
-    if analytics and wheels.is_left_out("duckdb"):
-        fail(f"--analytics cannot run: {wheels.NO_DUCKDB}", 1)
     if analytics and not is_installed():
         fail("--analytics needs columnar copies: pip install 'txndb[columns]'", 1)
     try:

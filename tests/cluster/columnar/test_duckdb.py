@@ -1,5 +1,6 @@
 """Queries that DuckDB would answer wrongly or could not interrupt are rewritten or not sent to it (rule V7)."""
 
+import re
 import subprocess
 import sys
 
@@ -70,11 +71,26 @@ def test_strpos_with_a_long_substring_is_not_sent_to_duckdb(connection, probe):
     assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
 
 
-def test_duckdb_plan_of_a_join_on_three_inequalities_has_a_separate_filter(connection, probe):
-    compare(connection, probe, "SELECT count(*) FROM t JOIN t u ON t.id > u.a AND t.a < u.id AND t.b <> u.b")
+@pytest.mark.parametrize("further", ["t.b <> u.b", "t.b + u.b = 0", "(t.b = u.id OR t.id = u.b)"])
+@pytest.mark.parametrize(
+    ("query", "operator"),
+    [
+        ("SELECT count(*) FROM t JOIN t u ON t.id > u.a AND t.a < u.id AND {}", "FILTER"),
+        ("SELECT count(*) FROM t JOIN t u ON t.a = u.a AND {}", "FILTER"),
+        ("SELECT count(u.id) FROM t LEFT JOIN t u ON t.id > u.a AND t.a < u.id AND {}", "BLOCKWISE_NL_JOIN"),
+        (
+            "SELECT count(*) FROM t WHERE EXISTS (SELECT FROM t u WHERE t.id > u.a AND {})",
+            "BLOCKWISE_NL_JOIN|CROSS_PRODUCT",
+        ),
+    ],
+)
+def test_further_join_condition_is_tested_where_duckdb_can_be_interrupted(
+    connection, probe, query, operator, further
+):
+    compare(connection, probe, query.format(further))
     text, parameters = probe.answered[-1]
     ((_, plan),) = probe.execute((f"EXPLAIN (FORMAT json) {text}", parameters))
-    assert '"FILTER"' in plan
+    assert re.search(f'"({operator})"', plan)
 
 
 def test_condition_that_is_slow_to_plan_is_not_sent_to_duckdb(connection, probe):

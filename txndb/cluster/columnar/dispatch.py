@@ -24,7 +24,6 @@ from txndb.cluster.columnar.tasks import TaskRunner
 from txndb.cluster.columnar.workers import TOO_LITTLE_MEMORY, WORKING_BYTES_MIN
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError
-from txndb.host.wheels import NO_DUCKDB, is_left_out
 from txndb.memory.budget import SMALL_BYTES
 from txndb.primitives.ids import NodeId
 from txndb.releases.versions import Since
@@ -106,7 +105,7 @@ class ClusterCopies(ColumnarCopies):
 
     def obstacle(self) -> str:
         if not is_installed():
-            return NO_DUCKDB if is_left_out("duckdb") else "the extra txndb[columns] is not installed"
+            return "the extra txndb[columns] is not installed"
         if self.copies.is_stopping:
             return "the node is stopping"
         if self.node.version_in_use < Since.COLUMNAR_COPIES:

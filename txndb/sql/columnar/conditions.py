@@ -3,7 +3,8 @@
 DuckDB notices an interrupt only between batches of rows, which has two consequences.
 
 - A join finds candidate pairs by its equalities, or else by two inequalities. It tests any further comparisons in a
-  loop that ends only when a pair passes. Such comparisons are hidden in a CASE, which is tested batch by batch.
+  loop that ends only when a pair passes. DuckDB 2 does so with any further condition. An inner join therefore leaves
+  them to a filter behind OFFSET 0. Other joins hide their comparisons in a CASE, which is tested batch by batch.
 - Planning is not interrupted. To push a condition into a subquery, DuckDB replaces each name by its definition, so the
   condition can grow exponentially. Its final size is therefore limited.
 """
@@ -64,18 +65,26 @@ class Conditions:
         has_key = "=" in operators
         if has_key and not is_inner:
             return texts  # with a CASE, DuckDB would compare all pairs, and not only those of one key
+        link_count = sum(len(_inputs_of(expr, left)) > 1 for expr in exprs)
+        range_count = sum(operator in _RANGE_OPERATORS for operator in operators)
+        has_only_ranges = link_count == range_count <= RANGE_COMPARISONS_MAX - self._range_comparisons
         translated = []
         for expr, text, operator in zip(exprs, texts, operators, strict=True):
-            if (
-                operator in _RANGE_OPERATORS
-                and not has_key
-                and self._range_comparisons < RANGE_COMPARISONS_MAX
-            ):
+            if operator in _RANGE_OPERATORS and has_only_ranges:
                 self._range_comparisons += 1
             elif _may_be_residual(expr):
                 text = f"(CASE WHEN {text} THEN true ELSE false END)"
             translated.append(text)
         return tuple(translated)
+
+
+def further_conditions(exprs: Sequence[ex.Expr], left: Collection[int]) -> list[ex.Expr]:
+    """Return the conditions on both inputs of an inner join, other than those by which DuckDB finds candidate pairs."""
+    links = [expr for expr in exprs if _inputs_of(expr, left) >= {"left", "right"}]
+    keys = [expr for expr in links if _linking_operator(expr, left) == "="]
+    ranges = [expr for expr in links if _linking_operator(expr, left) in _RANGE_OPERATORS]
+    finding = keys or ranges[:RANGE_COMPARISONS_MAX]
+    return [expr for expr in links if expr not in finding] if finding else []
 
 
 def reads_outer(expr: ex.Expr) -> bool:

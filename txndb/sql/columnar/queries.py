@@ -29,7 +29,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.aggregates import ROWS_MAX, aggregate, count_of, sort_item, window
 from txndb.sql.columnar.calls import comparable
-from txndb.sql.columnar.conditions import reads_outer
+from txndb.sql.columnar.conditions import further_conditions, reads_outer
 from txndb.sql.columnar.exchanges import Exchanges, joined_division
 from txndb.sql.columnar.expressions import Expressions, Parameters
 from txndb.sql.columnar.grouping import Calls, grouped
@@ -42,7 +42,7 @@ from txndb.sql.columnar.plan_shapes import (
     rank_limits,
 )
 from txndb.sql.columnar.relations import Division, Key, Relation, SqlWriter, hash_key, key_of
-from txndb.sql.columnar.values import Value
+from txndb.sql.columnar.values import FAILS, Value
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Expr, WindowCall, columns_of
 from txndb.sql.plan.logical import ApplyKind, JoinKind
@@ -378,6 +378,7 @@ class Translator:
         return self._first_of_each(self._together_by(rows, keys), keys)
 
     def _first_of_each(self, rows: Relation, keys: Sequence[Expr]) -> Relation:
+        rows = self._with_named_order(rows)
         partition = ", ".join(key.sql for key in self._keys(rows, keys))
         return self._closed(rows, f" QUALIFY row_number() OVER (PARTITION BY {partition}{rows.order_by}) = 1")
 
@@ -411,9 +412,15 @@ class Translator:
 
     def _in_window_order(self, rows: Relation, call: WindowCall) -> Relation:
         given = self._over(rows)
-        return rows._replace(
-            order=tuple(sort_item(given.value(key), *direction) for key, *direction in call.order)
+        return self._with_named_order(
+            rows._replace(
+                order=tuple(sort_item(given.value(key), *direction) for key, *direction in call.order)
+            )
         )
+
+    def _with_named_order(self, rows: Relation) -> Relation:
+        """Compute sort keys that can fail in a subquery. DuckDB 2 refuses them in a window as volatile."""
+        return self._closed(rows) if FAILS in rows.order_by else rows
 
     def _ranked_first(self, rows: Relation, call: WindowCall, limit: Expr) -> Relation:
         """Keep in each task only the rows that can have a rank of at most `limit`, as for FETCH FIRST … WITH TIES."""
@@ -435,15 +442,23 @@ class Translator:
         if kind != JoinKind.INNER:
             left = self._closed(left) if kind == JoinKind.FULL else left
             right = self._closed(right)
+        may_postpone = kind == JoinKind.INNER and not self._correlated
+        further = further_conditions(node.conditions, left.values) if may_postpone else []
         conditions = self._writer.conditions.translate(
-            self._over(left, right), node.conditions, left=left.values, is_inner=kind == JoinKind.INNER
+            self._over(left, right),
+            [expr for expr in node.conditions if expr not in further],
+            left=left.values,
+            is_inner=kind == JoinKind.INNER,
         )
         values = left.values if kind in (JoinKind.SEMI, JoinKind.ANTI) else left.values | right.values
         order = left.order if node.keeps_order else ()
         division = joined_division(kind, left.division, right.division)
         if kind == JoinKind.INNER:
             conditions = (*left.conditions, *right.conditions, *conditions)
-            return Relation(f"({left.source} CROSS JOIN {right.source})", values, conditions, order, division)
+            pairs = Relation(
+                f"({left.source} CROSS JOIN {right.source})", values, conditions, order, division
+            )
+            return self._filtered(self._closed(pairs, " OFFSET 0"), further) if further else pairs
         source = f"({left.source} {kind} JOIN {right.source} ON {' AND '.join(conditions) or 'true'})"
         return Relation(source, values, left.conditions, order, division)
 
