@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from random import Random
 
 import pytest
@@ -12,6 +11,7 @@ from txndb.errors import TxndbError
 from txndb.sql import bridge
 from txndb.sql.executor.by_key.access import LockedRow
 from txndb.sql.executor.by_key.run import KeyedRun
+from txndb.sql.executor.by_key.writes import KeyedWrites
 from txndb.txn.routing import Sender
 
 LEASEHOLDER, OTHER_NODE = 1, 2
@@ -115,52 +115,160 @@ def draw_script(seed, transactions):
         yield sql, ()
 
 
-def connect(layout, gateway, setting="on"):
+def connect(layout, gateway, setting="on", *, has_snapshot_isolation=False):
     world = LeaseWorld()
     world.at(LEASEHOLDER, *SCHEMA, *LAYOUTS[layout])
+    if has_snapshot_isolation:
+        world.at(LEASEHOLDER, "ALTER ROLE root SET txndb.compatibility = postgres18")
     world.wait(3)
     connection = world.connect(gateway)
     world.execute(connection, f"SET txndb.batch_statements = {setting}")
     return world, connection
 
 
+async def reply(connection, sql, params):
+    """Return a statement's reply, with the locks that its transaction then holds."""
+    try:
+        result = await connection.execute(sql, params)
+    except TxndbError as error:
+        if connection.in_transaction:
+            await connection.execute("ROLLBACK TO s")
+        return sql, params, error.code, error.message, error.detail
+    block = connection._node_session.transactions.current
+    txn = block and block.txn
+    return sql, params, result.tag, list(result.rows), txn and sorted(txn.attempt.footprint.exclusive)
+
+
 def replies(script, layout, gateway, setting):
-    """Run a script on a new cluster. Return each statement's reply, with the locks that its transaction then holds."""
+    """Run a script on a new cluster."""
     world, connection = connect(layout, gateway, setting)
+    return [world.run(reply(connection, *step)) for step in script]
 
-    async def reply(sql, params):
-        try:
-            result = await connection.execute(sql, params)
-        except TxndbError as error:
-            if connection.in_transaction:
-                await connection.execute("ROLLBACK TO s")
-            return sql, params, error.code, error.message, error.detail
-        block = connection._node_session.transactions.current
-        txn = block and block.txn
-        return sql, params, result.tag, list(result.rows), txn and sorted(txn.attempt.footprint.exclusive)
 
-    return [world.run(reply(*step)) for step in script]
+@pytest.fixture
+def outcomes(monkeypatch):
+    """Collect the outcomes of the functions that return outside a batch."""
+    collected = []
+    call = KeyedRun.call
+
+    def collecting_call(run):
+        outcome = call(run)
+        if outcome is not None:
+            collected.append(outcome)
+        return outcome
+
+    monkeypatch.setattr(KeyedRun, "call", collecting_call)
+    return collected
 
 
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_random_statements_give_the_replies_and_locks_of_the_general_executor(layout, gateway, monkeypatch):
+def test_random_statements_give_the_replies_and_locks_of_the_general_executor(layout, gateway, outcomes):
     script = list(draw_script(f"{layout} {gateway}", 80))
-    successes = Counter()
-    call = KeyedRun.call
-
-    def counted_call(run):
-        outcome = call(run)
-        successes[setting] += outcome is not None
-        return outcome
-
-    monkeypatch.setattr(KeyedRun, "call", counted_call)
-    answers = []
-    for setting in ("on", "off"):
-        answers.append(replies(script, layout, gateway, setting))
-    for by_key, general in zip(*answers, strict=True):
+    expected = replies(script, layout, gateway, "off")
+    setup_count = len(outcomes)
+    outcomes.clear()
+    for by_key, general in zip(replies(script, layout, gateway, "on"), expected, strict=True):
         assert by_key == general
-    assert successes["on"] > 100 + successes["off"]
+    assert len(outcomes) > 100 + setup_count
+
+
+RIVAL_STATEMENTS = (
+    "DELETE FROM items WHERE owner = {0}",
+    "DELETE FROM links",
+    "INSERT INTO owners VALUES ({0}, '{0}')",
+    "UPDATE items SET amount = amount WHERE id = {0}",
+    "UPDATE owners SET note = note WHERE id = {0}",
+    "WITH gone AS (DELETE FROM owners WHERE id = {0} RETURNING *) INSERT INTO owners TABLE gone",
+)
+
+
+def replies_under_snapshot_isolation(seed, layout, gateway, setting):
+    """Run random transactions, with the commits of a rival between each snapshot and its statements."""
+    world, connection = connect(layout, gateway, setting, has_snapshot_isolation=True)
+    rival = world.connect(LEASEHOLDER)
+    rng = Random(seed)
+    answers = []
+    for _ in range(40):
+        world.execute(connection, "BEGIN ISOLATION LEVEL REPEATABLE READ", "TABLE links")
+        for _ in range(rng.randint(0, 5)):
+            change = rng.choice(RIVAL_STATEMENTS).format(rng.randrange(4)), ()
+            answers.append(world.run(reply(rival, *rng.choice((change, draw_statement(rng))))))
+        for _ in range(rng.randint(1, 10)):
+            world.execute(connection, "SAVEPOINT s")
+            answers.append(world.run(reply(connection, *draw_statement(rng))))
+        answers.append(world.run(reply(connection, "COMMIT", ())))
+    return answers + [world.execute(connection, sql) for sql in CONTENTS]
+
+
+@pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_random_writes_under_snapshot_isolation_meet_the_conflicts_of_the_general_executor(
+    layout, gateway, outcomes
+):
+    seed = f"{layout} {gateway}"
+    expected = replies_under_snapshot_isolation(seed, layout, gateway, "off")
+    outcomes.clear()
+    for by_key, general in zip(
+        replies_under_snapshot_isolation(seed, layout, gateway, "on"), expected, strict=True
+    ):
+        assert by_key == general
+    assert any("40001" in answer for answer in expected)
+    assert sum(bool(outcome.writes) for outcome in outcomes) > 20
+
+
+INSERT_CHILD = "INSERT INTO items (owner, id) VALUES ({}, 1)"
+REPLACE_OWNER = ("DELETE FROM owners WHERE id = 1", "INSERT INTO owners VALUES (1, '1')")
+
+
+@pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
+@pytest.mark.parametrize(
+    ("changes", "sql", "expected"),
+    [
+        (["UPDATE owners SET note = note"], "UPDATE owners SET note = 'a' WHERE id = 1", "40001"),
+        (["INSERT INTO owners VALUES (7)"], "UPDATE owners SET note = 'a' WHERE id = 7", "UPDATE 0"),
+        (["INSERT INTO owners VALUES (7)"], "INSERT INTO owners VALUES (7)", "23505"),
+        (["INSERT INTO owners VALUES (7)"], "INSERT INTO owners VALUES (7) ON CONFLICT DO NOTHING", "40001"),
+        (["DELETE FROM owners"], "INSERT INTO owners VALUES (1)", "40001"),
+        (["DELETE FROM owners"], "INSERT INTO owners VALUES (1) ON CONFLICT DO NOTHING", "40001"),
+        (["DELETE FROM owners"], "INSERT INTO owners VALUES (7)", "INSERT 0 1"),
+        (["INSERT INTO owners VALUES (7)"], INSERT_CHILD.format(7), "23503"),
+        (REPLACE_OWNER, INSERT_CHILD.format(1), "40001"),
+        (["UPDATE owners SET note = 'a'"], INSERT_CHILD.format(1), "INSERT 0 1"),
+        (["TRUNCATE links"], "DELETE FROM links WHERE id = 1", "40001"),
+    ],
+)
+def test_write_after_a_change_since_the_snapshot(gateway, changes, sql, expected):
+    world, connection = connect("one range", gateway, has_snapshot_isolation=True)
+    world.execute(connection, "BEGIN ISOLATION LEVEL REPEATABLE READ", "TABLE kinds", "SAVEPOINT s")
+    world.at(LEASEHOLDER, *changes)
+    for _ in range(2):  # The second execution finds its plan cached.
+        assert expected in world.run(reply(connection, sql, ()))
+        world.execute(connection, "ROLLBACK TO s")
+
+
+@pytest.mark.parametrize("begin", ["SELECT", "BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"])
+def test_remote_or_batched_statement_starts_its_function_once(begin, monkeypatch):
+    world, connection = connect("one range", OTHER_NODE)
+    starts = []
+    update = KeyedWrites.update
+    monkeypatch.setattr(KeyedWrites, "update", lambda *args: starts.append(args) or update(*args))
+    sql = "UPDATE items SET code = 'a', kind = 1 WHERE owner = {} AND id = 1 RETURNING id"
+    world.execute(connection, INSERT_CHILD.format(1), sql.format(2), begin)
+    starts.clear()
+    assert world.execute(connection, sql.format(1)) == [(1,)]
+    assert len(starts) == 1
+
+
+def test_batched_statement_starts_again_if_another_changes_its_row_while_it_pauses():
+    world, first = connect("one range", OTHER_NODE)
+    second = world.connect(OTHER_NODE)
+    pausing = "UPDATE items SET amount = amount + 1, code = 'a' WHERE owner = 1 AND id = 1 RETURNING amount"
+    plain = "UPDATE items SET amount = amount + 2 WHERE owner = 1 AND id = 1 RETURNING amount"
+    world.execute(first, pausing, plain, INSERT_CHILD.format(1))
+    sessions = first._node_session, second._node_session
+    running = [world.start(one.execute(sql)) for one, sql in zip(sessions, (pausing, plain), strict=True)]
+    assert [world.finish(one).rows for one in running] == [[(4,)], [(3,)]]
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])

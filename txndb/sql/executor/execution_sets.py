@@ -70,7 +70,8 @@ class ExecutionSet:
         if self._rows_are_independent():
             return await self._insert_together()
         plan = self._executable.by_key
-        if plan is None or not may_run_by_key:
+        # Under snapshot isolation, a prefetch could lock rows that the snapshot does not have.
+        if plan is None or not may_run_by_key or txn_of(self._x).snapshot is not None:
             raise NotASetError
         try:
             return await self._run_in_order(plan)

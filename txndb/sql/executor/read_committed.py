@@ -151,6 +151,12 @@ class StatementView:
         if differs or txn.newest_locked > self.snapshot.fix():
             raise RestartStatementError
 
+    def lock_unchanged_at_once(self, key: bytes, value: bytes, lock: Lock) -> bool:
+        """Try the same without a request. After False the row may be locked, and `lock_unchanged` has to decide."""
+        txn = self.txn
+        txn.newest_locked = Timestamp(0)
+        return txn.get_at_once([key], lock) == [value] and txn.newest_locked <= self.snapshot.fix()
+
     def want_existence_keys(self, row_key: bytes, keys: list[bytes]) -> None:
         """Make `choose` lock these keys if it locks the row, but last, because the row's holder may need them."""
         if self._existence_keys is None:

@@ -120,7 +120,9 @@ class Locker:
         existence_keys = (
             [existence_key_of(key) for key in parents if key not in cache.parents] if parents else []
         )
-        if not existence_keys and (not keys or keys[0] in cache.values):
+        if not (keys or existence_keys):
+            return []
+        if not existence_keys and keys[0] in cache.values:
             cached: StoredValues = {}
             if self._read_cached(locked_keys, lock, cached):
                 return list(map(cached.__getitem__, keys))

@@ -1,4 +1,4 @@
-"""Runs a statement that reads and writes a few rows by their keys as one synchronous function.
+"""Runs a statement that reads and writes a few rows by their keys as one function that needs no task.
 
 | Module | Job |
 |---|---|
@@ -8,6 +8,6 @@
 | `run` | runs a function in a transaction or snapshot; `session.shortcuts.batching` does so for a batch |
 
 A function returns its rows and writes, and has no effect but the locks that it asks for. If a value needs a request,
-the function is abandoned, and called again when the value has arrived. It handles only success: the general executor
+the function, which is a generator, pauses until the value has arrived. It handles only success: the general executor
 runs whatever fails or is unusual, and so reports every error (rule B8).
 """

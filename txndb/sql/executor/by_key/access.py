@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -16,14 +16,13 @@ from txndb.sql.executor.writes.absent_keys import KeysByRow
 from txndb.txn.api import Lock, ScanOptions, Span
 from txndb.txn.upgrades import UpgradeHistory
 
-CALLS_MAX: Final = 12
-"""The general executor takes over after this many calls of a function, as when each call makes another random key."""
+STARTS_MAX: Final = 6
+"""The general executor takes over from a function that has started this often, because its rows keep changing."""
 
+T = TypeVar("T")
+Steps = Generator[Any, Any, T]
+"""Work that may pause for stored values. Only its `KeyAccess` knows what is yielded and sent."""
 Values = list[bytes | None]
-
-
-class ValuesNeededError(Exception):
-    """The function needs values that are not at hand. Its `KeyAccess` knows which, and can get them."""
 
 
 class NeedsExecutorError(Exception):
@@ -66,25 +65,25 @@ Parents = Sequence[tuple[IndexInfo, bytes]]
 class KeyAccess(Bindings, Protocol):
     """One execution's view of the data, which includes the earlier writes of its transaction.
 
-    Each method that reads may raise `ValuesNeededError` or `NeedsExecutorError`. Keys must be distinct.
+    Each method that reads may pause, or raise `NeedsExecutorError`. Keys must be distinct.
     """
 
     new_rows: Rows | None
     """The rows of an INSERT, which are computed only once, because they may have random keys or draw from sequences."""
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Values:
+    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
         """Read keys as a query without a locking clause does at the statement's isolation level."""
 
-    def scan(self, span: Span, options: ScanOptions) -> list[bytes]:
+    def scan(self, span: Span, options: ScanOptions) -> Steps[list[bytes]]:
         """Like `read`, for the first values of a span. Only a plan that cannot be batched calls this."""
 
-    def lock_row(self, key: bytes, row: LockedRow) -> bytes | None:
-        """Lock and read a row. At READ COMMITTED, it is locked only if it exists and passes the filter."""
+    def lock_row(self, key: bytes, row: LockedRow) -> Steps[Rows]:
+        """Lock a row, and return it if it exists and passes the filter. READ COMMITTED locks it only then."""
 
-    def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
+    def claim(self, keys: list[bytes], parents: Parents = ()) -> Steps[Values]:
         """Lock keys exclusively and read them. Also make sure that `parents` exist, and stay until the commit."""
 
-    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Steps[Values]:
         """Like `claim`, for ON CONFLICT DO NOTHING. At READ COMMITTED, it acts as `lock_absent_keys` does."""
 
     def mark_locks(self) -> None:
@@ -105,8 +104,8 @@ class Outcome(msgspec.Struct):
     deferred_checks: Sequence[PendingCheck] = ()
 
 
-RowsFunction = Callable[[KeyAccess], Rows]
-StatementFunction = Callable[[KeyAccess], Outcome]
+RowsFunction = Callable[[KeyAccess], Steps[Rows]]
+StatementFunction = Callable[[KeyAccess], Steps[Outcome]]
 
 
 class UnsupportedPlanError(Exception):

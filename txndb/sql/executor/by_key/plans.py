@@ -12,7 +12,13 @@ from txndb.sql.binder.modify.fk_relations import keyed_columns
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.by_key.access import KeyAccess, Outcome, StatementFunction, UnsupportedPlanError
+from txndb.sql.executor.by_key.access import (
+    KeyAccess,
+    Outcome,
+    StatementFunction,
+    Steps,
+    UnsupportedPlanError,
+)
 from txndb.sql.executor.by_key.rows import RowsCompiler
 from txndb.sql.executor.by_key.writes import KeyedWrites
 from txndb.sql.executor.modify.modify_table import ModifyTable
@@ -72,8 +78,8 @@ def _query(
     if plan.has_effects or rows.scan_target is None:
         return None
 
-    def select(access: KeyAccess) -> Outcome:
-        selected = rows_of(access)
+    def select(access: KeyAccess) -> Steps[Outcome]:
+        selected = yield from rows_of(access)
         return Outcome(len(selected), selected)
 
     return KeyedPlan(select, rows.scan_target, may_be_batched and not (plan.locks or rows.reads_span))
@@ -97,7 +103,7 @@ def _dml(
         run = writes.insert if root.conflict is None else writes.upsert
         if rows.scan_target is not None:  # A restart at READ COMMITTED would have to compute the rows again.
             raise UnsupportedPlanError
-        first_keys = lambda access: modify.target.unique_keys(writes.new_rows(access))  # noqa: E731
+        first_keys = writes.new_keys
     elif isinstance(root, ph.UpdatePlan):
         changed_columns = modify.dml.assigned | {position for position, _ in root.generated}
         run = KeyedWrites(catalog, uses, modify, source, changed_columns).update
@@ -128,10 +134,10 @@ def _leaf_of(node: ph.Physical) -> ph.IndexScan | ph.ConstantRows | None:
 
 
 def _must_be_evaluated_once(plan: ph.Plan, leaf: ph.Physical) -> bool:
-    """Whether a plan has an expression that a second call of its function must not evaluate again.
+    """Whether a plan has an expression that a restart of its function must not evaluate again.
 
     A volatile condition might give another answer, and other expressions might draw from a sequence. The new rows of an
-    INSERT are kept between the calls, and the result's rows are computed only by the last call.
+    INSERT are kept for a restart, and the result's rows are computed only after the last pause.
     """
     root = plan.root
     conditions = list(leaf.filters) if isinstance(leaf, ph.IndexScan) else []

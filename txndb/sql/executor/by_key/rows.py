@@ -14,9 +14,10 @@ from txndb.sql.executor.by_key.access import (
     LockedRow,
     NeedsExecutorError,
     RowsFunction,
+    Steps,
     UnsupportedPlanError,
 )
-from txndb.sql.executor.codegen import Rows
+from txndb.sql.executor.codegen import Batch, Rows
 from txndb.sql.executor.operators.base import (
     Constant,
     Filter,
@@ -57,11 +58,12 @@ class RowsCompiler:
     def compile(self, operator: Operator) -> RowsFunction:
         """Return the function of an operator, or raise `UnsupportedPlanError`."""
         match operator:
-            case Constant(make=make):
-                return lambda access: make((), access.params, access.env)
+            case Constant():
+                return self._constant(operator)
+            case Project(input=PointScan() as point) if not point.lock:
+                return self._row(point, operator.make)
             case Project(input=source, make=transform) | Filter(input=source, keep=transform):
-                below = self.compile(source)
-                return lambda access: transform(below(access), access.params, access.env)
+                return self._transformed(source, transform)
             case WideProject():
                 return self._wide_project(operator)
             case Limit():
@@ -85,12 +87,30 @@ class RowsCompiler:
         self.scan_target = scan.bounds.target
         return index_info(self._codec.table, scan.bounds.index, upgrades)
 
+    def _constant(self, operator: Constant) -> RowsFunction:
+        make = operator.make
+
+        def make_rows(access: KeyAccess) -> Steps[Rows]:
+            yield from ()  # It never pauses.
+            return make((), access.params, access.env)
+
+        return make_rows
+
+    def _transformed(self, source: Operator, transform: Batch) -> RowsFunction:
+        below = self.compile(source)
+
+        def transform_rows(access: KeyAccess) -> Steps[Rows]:
+            rows = yield from below(access)
+            return transform(rows, access.params, access.env)
+
+        return transform_rows
+
     def _wide_project(self, operator: WideProject) -> RowsFunction:
         below = self.compile(operator.input)
         make = operator.make
 
-        def project(access: KeyAccess) -> Rows:
-            source = below(access)
+        def project(access: KeyAccess) -> Steps[Rows]:
+            source = yield from below(access)
             rows, count = make(source, access.params, access.env)
             if count < len(source):
                 raise NeedsExecutorError
@@ -102,26 +122,34 @@ class RowsCompiler:
         below = self.compile(operator.input)
         bounds = operator.bounds
 
-        def limit(access: KeyAccess) -> Rows:
+        def limit(access: KeyAccess) -> Steps[Rows]:
             count, offset = bounds((), access.params, access.env)
             if count is not None and count <= 0:
                 raise NeedsExecutorError
-            rows = below(access) if not offset else below(access)[check_bound(offset, "OFFSET") :]
+            rows = yield from below(access)
+            if offset:
+                rows = rows[check_bound(offset, "OFFSET") :]
             return rows[:count]
 
         return limit
 
-    def _row(self, scan: PointScan) -> RowsFunction:
+    def _row(self, scan: PointScan, project: Batch | None = None) -> RowsFunction:
         index = self._index(scan, scan.upgrades)
         key_of = scan.bounds.key
         decode = scan.decode
         keep = scan.keep
 
-        def read_row(access: KeyAccess) -> Rows:
+        def read_row(access: KeyAccess) -> Steps[Rows]:
             key = key_of((), access.params, access.env)
-            if key is None or (value := access.read([key], index)[0]) is None:
+            if key is None:
                 return []
-            return [decode(value)] if keep is None else keep([decode(value)], access.params, access.env)
+            (value,) = yield from access.read([key], index)
+            if value is None:
+                return []
+            rows = [decode(value)]
+            if keep is not None:
+                rows = keep(rows, access.params, access.env)
+            return rows if project is None else project(rows, access.params, access.env)
 
         return read_row
 
@@ -131,9 +159,9 @@ class RowsCompiler:
         row = LockedRow(scan.lock, scan.decode, scan.keep, operator.program, scan.upgrades)
         key_of = scan.bounds.key
 
-        def lock_row(access: KeyAccess) -> Rows:
+        def lock_row(access: KeyAccess) -> Steps[Rows]:
             key = key_of((), access.params, access.env)
-            return [] if key is None else row.rows_of(access, access.lock_row(key, row))
+            return [] if key is None else (yield from access.lock_row(key, row))
 
         return lock_row
 
@@ -142,7 +170,7 @@ class RowsCompiler:
         index = self._index(scan)
         bounds = scan.bounds
 
-        def read_entries(access: KeyAccess) -> Rows:
+        def read_entries(access: KeyAccess) -> Steps[Rows]:
             if bounds.is_single:
                 key = bounds.key((), access.params, access.env)
                 keys = [] if key is None else [key]
@@ -150,8 +178,8 @@ class RowsCompiler:
                 keys = list(islice(chain.from_iterable(bounds.keys((), access, scan.reverse)), KEYS_MAX + 1))
             if len(keys) > KEYS_MAX:
                 raise NeedsExecutorError
-            values = list(filter(None, access.read(keys, index))) if keys else []
-            return scan.entries.page(access, join_rows(values))
+            values = (yield from access.read(keys, index)) if keys else []
+            return scan.entries.page(access, join_rows(list(filter(None, values))))
 
         return read_entries
 
@@ -163,12 +191,12 @@ class RowsCompiler:
         assert self._codec is not None
         primary = index_info(self._codec.table, self._codec.primary)
 
-        def read_rows(access: KeyAccess) -> Rows:
-            entries = entries_of(access)
+        def read_rows(access: KeyAccess) -> Steps[Rows]:
+            entries = yield from entries_of(access)
             if not entries:
                 return []
-            values = list(filter(None, access.read(scan.primary_keys(entries), primary)))
-            return table.page(access, join_rows(values))
+            values = yield from access.read(scan.primary_keys(entries), primary)
+            return table.page(access, join_rows(list(filter(None, values))))
 
         return read_rows
 
@@ -182,12 +210,12 @@ class RowsCompiler:
         entries_of = self._entries(scan)
         row = LockedRow(scan.table.lock, self._codec.decode, scan.table.keep)
 
-        def lock_row(access: KeyAccess) -> Rows:
-            entries = entries_of(access)
+        def lock_row(access: KeyAccess) -> Steps[Rows]:
+            entries = yield from entries_of(access)
             if not entries:
                 return []
             (key,) = scan.primary_keys(entries)
-            return row.rows_of(access, access.lock_row(key, row))
+            return (yield from access.lock_row(key, row))
 
         return lock_row
 
@@ -198,13 +226,14 @@ class RowsCompiler:
             raise UnsupportedPlanError
         self.reads_span = True
 
-        def read_entries(access: KeyAccess) -> Rows:
+        def read_entries(access: KeyAccess) -> Steps[Rows]:
             count = scan.wanted(access)
             if not count or count > FIRST_ROWS:
                 raise NeedsExecutorError
             spans = scan.bounds.listed((), access)
             if not spans:
                 return []
-            return scan.entries.page(access, join_rows(access.scan(spans[0], scan.options(access, count))))
+            values = yield from access.scan(spans[0], scan.options(access, count))
+            return scan.entries.page(access, join_rows(values))
 
         return self._with_table_rows(scan, read_entries)

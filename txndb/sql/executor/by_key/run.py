@@ -1,33 +1,37 @@
 """Runs the function of a statement by key in a transaction or snapshot.
 
 Values come from the transaction's own writes and locked rows, or straight from a leaseholder on this node. Any other
-value is fetched with the requests that the general executor would send, and the function is then called again.
+value is fetched with the requests that the general executor would send, while the function pauses.
 
 Invariants:
 1. Nothing is written unless the function has returned.
 2. A statement that leaves holds only locks that the general executor would take for it too.
 3. At READ COMMITTED, a statement has a snapshot only if it reads without a lock. No row that it locks afterwards may
    be newer than that snapshot (rule K11).
+4. Under snapshot isolation, the function returns only if no key that it has locked is newer than the transaction's
+   snapshot, and all parents of its rows are in that snapshot (rule I1).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from operator import is_, is_not
 from typing import Any, NoReturn, cast
 
+from txndb.errors import ConcurrentUpdateError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import is_bridged
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.executor.by_key.access import (
-    CALLS_MAX,
+    STARTS_MAX,
     IndexInfo,
     LockedRow,
     NeedsExecutorError,
     Outcome,
     Parents,
+    Steps,
     Values,
-    ValuesNeededError,
 )
 from txndb.sql.executor.by_key.plans import KeyedPlan
 from txndb.sql.executor.codegen import Rows
@@ -35,10 +39,22 @@ from txndb.sql.executor.context import SessionTransaction, StatementState
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView
 from txndb.sql.executor.writes.absent_keys import KeysByRow, lock_absent_keys
 from txndb.sql.types import EvalContext
-from txndb.txn.api import Lock, LockMark, ReadView, ScanOptions, Snapshot, Span, Txn
+from txndb.txn.api import (
+    Lock,
+    LockMark,
+    ReadView,
+    ScanOptions,
+    Snapshot,
+    Span,
+    TransactionSnapshot,
+    Txn,
+    existence_key_of,
+)
 from txndb.txn.coordinator import Transaction
 
 KeyedView = Txn | Snapshot | StatementView
+_exists = partial(is_not, None)
+_is_absent = partial(is_, None)
 
 
 class KeyedRun:
@@ -50,6 +66,7 @@ class KeyedRun:
         "_fetched",
         "_lock_mark",
         "_plan",
+        "_steps",
         "_txn",
         "_view",
         "_work",
@@ -86,22 +103,29 @@ class KeyedRun:
         """None for a snapshot, in which no function that locks is run."""
         self._view = view
         self._work = work
-        self._fetch: tuple[Hashable, Callable[[], Awaitable[Any]]] | None = None
-        """The name of the values that the function needs next, and how to get them."""
-        self._fetched: dict[Hashable, Any] = {}
+        self._steps: Steps[Outcome] | None = None
+        """The function, while it pauses. It has yielded `_fetch`, and continues with that call's result, `_fetched`."""
+        self._fetch: Callable[[], Awaitable[Any]] | None = None
+        self._fetched: object = None
         self._lock_mark: LockMark | None = None
 
     # --- running
 
     def call(self) -> Outcome | None:
-        """Call the function once. If it returns, carry out its writes. Otherwise return None, and `finish` goes on."""
-        self._fetch = None
+        """Start or continue the function. If it returns, carry out its writes. Otherwise return None, and `finish`
+        goes on.
+        """
+        steps = self._steps or self._plan.run(self)
+        self._steps = self._fetch = None
         try:
-            outcome = self._plan.run(self)
-        except ValuesNeededError:
-            return None
+            self._fetch = steps.send(self._fetched)
+        except StopIteration as end:
+            outcome: Outcome = end.value
         except Exception as error:  # noqa: BLE001 - see `error`
             self.error = error
+            return None
+        else:
+            self._steps = steps
             return None
         plan = self._plan
         if plan.scan_target is not None:
@@ -115,32 +139,30 @@ class KeyedRun:
                 self._block.deferred.waiting.append(check, self._txn.memory)
         return outcome
 
-    async def finish(self, call: Callable[[], Outcome | None]) -> Outcome | None:
-        """Fetch values and repeat `call` until it succeeds. Return None if the general executor has to take over."""
-        for _ in range(CALLS_MAX):
-            if self._fetch is None:
-                break
-            name, fetch = self._fetch
-            try:
-                self._fetched[name] = await fetch()
-            except NeedsExecutorError:
-                break
-            except RestartStatementError:
-                cast(StatementView, self._view).restart()
-                self._fetched.clear()
-            if (outcome := call()) is not None:
-                return outcome
+    async def finish(
+        self, call: Callable[[], Outcome | None], may_restart: Callable[[], bool] = lambda: True
+    ) -> Outcome | None:
+        """Fetch values and continue with `call` to the end. Return None if the general executor has to take over."""
+        starts = 1
+        try:
+            while self._fetch is not None:
+                try:
+                    self._fetched = await self._fetch()
+                except NeedsExecutorError:
+                    break
+                except RestartStatementError:
+                    cast(StatementView, self._view).restart()
+                    if starts == STARTS_MAX or not may_restart():
+                        break
+                    starts += 1
+                    self._steps = self._fetched = None
+                if (outcome := call()) is not None:
+                    return outcome
+        finally:
+            self._steps = self._fetch = None  # They refer to this object, which would wait for the collector.
         if self._lock_mark is not None:
             await self._txn.downgrade_locks(self._lock_mark)
         return None
-
-    def leave(self) -> None:
-        """Make `finish` give up."""
-        self._fetch = None
-
-    def _need(self, name: Hashable, fetch: Callable[..., Awaitable[Any]], *arguments: Any) -> NoReturn:
-        self._fetch = name, partial(fetch, *arguments)
-        raise ValuesNeededError
 
     def _statement_view(self) -> KeyedView:
         if self._view is None:
@@ -149,9 +171,7 @@ class KeyedRun:
 
     # --- reads without a locking clause
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Values:
-        if self._fetched and (name := ("read", *keys)) in self._fetched:
-            return cast(Values, self._fetched[name])
+    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
         if index.cached_span is not None:
             return self._read_reference(keys, index, self._view)
         view = self._view or self._statement_view()
@@ -159,7 +179,7 @@ class KeyedRun:
             index.upgrades.before_read(self._txn.attempt.upgrades, keys[0])
         values = view.get_at_once(keys)
         if values is None:
-            self._need(("read", *keys), view.get, keys, Lock.NONE)
+            values = yield partial(view.get, keys, Lock.NONE)
         return values
 
     def _read_reference(self, keys: list[bytes], index: IndexInfo, view: ReadView | None) -> Values:
@@ -171,10 +191,9 @@ class KeyedRun:
             raise NeedsExecutorError  # The executor loads the index, or reads the table like any other.
         return values
 
-    def scan(self, span: Span, options: ScanOptions) -> list[bytes]:
-        if span not in self._fetched:
-            self._need(span, self._scan, span, options)
-        return cast(list[bytes], self._fetched[span])
+    def scan(self, span: Span, options: ScanOptions) -> Steps[list[bytes]]:
+        values: list[bytes] = yield partial(self._scan, span, options)
+        return values
 
     async def _scan(self, span: Span, options: ScanOptions) -> list[bytes]:
         lock, limit, reverse, program = options
@@ -187,38 +206,37 @@ class KeyedRun:
 
     # --- locks
 
-    def lock_row(self, key: bytes, row: LockedRow) -> bytes | None:
+    def lock_row(self, key: bytes, row: LockedRow) -> Steps[Rows]:
         txn = self._txn
         view = self._view
-        if view is not txn:
-            return self._lock_if_matching(key, row)
-        if key in self._fetched:
-            return cast(Values, self._fetched[key])[0]
-        if row.lock < Lock.EXCLUSIVE and row.upgrades is not None:
-            row.upgrades.before_read(txn.attempt.upgrades, key)
-        values = txn.get_at_once([key], row.lock)
-        if values is None:
-            self._need(key, txn.get, [key], row.lock)
-        return values[0]
+        if view is txn:
+            if row.lock < Lock.EXCLUSIVE and row.upgrades is not None:
+                row.upgrades.before_read(txn.attempt.upgrades, key)
+            (value,) = txn.get_at_once([key], row.lock) or (yield partial(txn.get, [key], row.lock))
+            return row.rows_of(self, value)
+        # On a greenlet, a filter could pause between the read and the lock.
+        if txn.snapshot is None and (row.keep is None or not is_bridged()):
+            only_if = _exists if row.keep is None else partial(row.rows_of, self)
+            if values := txn.get_at_once([key], row.lock, (), only_if):
+                if view is not None and txn.newest > cast(StatementView, view).snapshot.fix():
+                    yield _restart
+                return row.rows_of(self, values[0])
+        return (yield from self._lock_row_of_snapshot(key, row))
 
-    def _lock_if_matching(self, key: bytes, row: LockedRow) -> bytes | None:
-        """Implement `lock_row` at READ COMMITTED."""
-        if key in self._fetched:
-            value, is_locked = cast(tuple[bytes | None, bool], self._fetched[key])
-            if not is_locked and row.rows_of(self, value):
-                self._need(key, self._lock_unchanged, key, value, row.lock)
-            return value
-        txn = self._txn
-        values = None
-        if row.keep is None:
-            values = txn.get_at_once([key], row.lock, (), _exists)
-        elif not is_bridged():  # On a greenlet, the filter could pause between the read and the lock.
-            values = txn.get_at_once([key], row.lock, (), partial(row.rows_of, self))
-        if values is None:
-            self._need(key, self._read_and_lock, key, row)
-        if self._view is not None and txn.newest > cast(StatementView, self._view).snapshot.fix():
-            self._need(key, _restart)
-        return values[0]
+    def _lock_row_of_snapshot(self, key: bytes, row: LockedRow) -> Steps[Rows]:
+        """Choose a row at the statement's snapshot and then lock it, as `LockedPoint` does."""
+        if self._txn.snapshot is not None and (values := self._statement_view().get_at_once([key])):
+            value = values[0]
+            is_locked = False
+        else:
+            value, is_locked = yield partial(self._read_and_lock, key, row)
+        rows = row.rows_of(self, value)
+        if rows and not is_locked:
+            assert value is not None
+            view = cast(StatementView, self._view)
+            if not view.lock_unchanged_at_once(key, value, row.lock):
+                yield partial(view.lock_unchanged, key, value, row.lock)
+        return rows
 
     async def _read_and_lock(self, key: bytes, row: LockedRow) -> tuple[bytes | None, bool]:
         """Return a row at the statement's snapshot, and whether the leaseholder has tested and locked it."""
@@ -228,23 +246,23 @@ class KeyedRun:
         program = b"" if row.program is None else row.program(self.params, self.env)
         return await view.read_and_lock(key, row.lock, program)
 
-    async def _lock_unchanged(self, key: bytes, value: bytes, lock: Lock) -> tuple[bytes, bool]:
-        await cast(StatementView, self._view).lock_unchanged(key, value, lock)
-        return value, True
-
-    def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
+    def claim(self, keys: list[bytes], parents: Parents = ()) -> Steps[Values]:
+        txn = self._txn
+        if parents and txn.snapshot is not None:
+            yield from self._require_in_snapshot([key for _, key in parents])
         parent_keys = self._unprotected(parents) if parents else []
-        if (
-            self._fetched
-            and (name := ("claim", len(keys), *keys, *[key for _, key in parents])) in self._fetched
-        ):
-            return cast(Values, self._fetched[name])
-        values = self._txn.get_at_once(keys, Lock.EXCLUSIVE, parent_keys)
+        values = txn.get_at_once(keys, Lock.EXCLUSIVE, parent_keys)
         if values is None:
-            self._need(
-                ("claim", len(keys), *keys, *[key for _, key in parents]), self._claim, keys, parent_keys
-            )
+            values = yield partial(self._claim, keys, parent_keys)
+        if txn.snapshot is not None and txn.newest > txn.snapshot.timestamp:
+            yield partial(_require_unchanged, txn.snapshot, keys, parent_keys)
         return values
+
+    def _require_in_snapshot(self, keys: list[bytes]) -> Steps[None]:
+        view = self._statement_view()
+        values = view.get_at_once(keys) or (yield partial(view.get, keys))
+        if None in values:
+            raise NeedsExecutorError
 
     def _unprotected(self, parents: Parents) -> list[bytes]:
         """Return the parents whose existence has to be locked and checked (see `Reference.unprotected`)."""
@@ -257,7 +275,7 @@ class KeyedRun:
             elif index.cached_span is not None:
                 exists = self._read_reference([key], index, None)[0] is not None
             else:
-                if not (index.is_primary and txn.has_locked_row(key)):
+                if txn.snapshot is not None or not (index.is_primary and txn.has_locked_row(key)):
                     keys.append(key)
                 continue
             if not exists:
@@ -274,18 +292,26 @@ class KeyedRun:
             raise NeedsExecutorError
         return await txn.get(keys, Lock.EXCLUSIVE)
 
-    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Steps[Values]:
         txn = self._txn
-        if not txn.no_wound:
-            return self.claim(keys)
-        name = ("absent", *keys)
-        if (existing := self._fetched.get(name, self.existing_keys)) is not None:
-            return list(map(txn.buffered(keys).get, keys, map(existing.get, keys)))
-        mark = txn.lock_mark()
-        values = txn.get_at_once(keys, Lock.EXCLUSIVE, (), _is_absent)
-        if values is None or values.count(None) < len(keys):
-            self._need(name, self._lock_absent_keys, by_row(), None if values is None else mark)
+        values = yield from (self._claim_only_absent(keys, by_row) if txn.no_wound else self.claim(keys))
+        if txn.snapshot is not None:
+            if values.count(None) < len(keys):
+                raise NeedsExecutorError  # The executor looks into the history of the existing row.
+            if txn.newest > txn.snapshot.timestamp:
+                yield partial(_require_unchanged, txn.snapshot, keys, [])
         return values
+
+    def _claim_only_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Steps[Values]:
+        txn = self._txn
+        existing = self.existing_keys
+        if existing is None:
+            mark = txn.lock_mark()
+            values = txn.get_at_once(keys, Lock.EXCLUSIVE, (), _is_absent)
+            if values is not None and values.count(None) == len(keys):
+                return values
+            existing = yield partial(self._lock_absent_keys, by_row(), None if values is None else mark)
+        return list(map(txn.buffered(keys).get, keys, map(existing.get, keys)))
 
     async def _lock_absent_keys(self, rows: KeysByRow, unwanted_since: LockMark | None) -> dict[bytes, bytes]:
         if unwanted_since is not None:
@@ -300,12 +326,13 @@ class KeyedRun:
         return self._block.deferred.is_deferred(foreign_key.id, foreign_key.deferral)
 
 
-def _exists(value: bytes | None) -> bool:
-    return value is not None
-
-
-def _is_absent(value: bytes | None) -> bool:
-    return value is None
+async def _require_unchanged(snapshot: TransactionSnapshot, keys: list[bytes], parents: list[bytes]) -> None:
+    """Leave the statement to the executor if a locked key was written since the snapshot, or a parent was removed."""
+    try:
+        await snapshot.require_unchanged(keys)
+        await snapshot.require_unchanged(list(map(existence_key_of, parents)), Lock.SHARED)
+    except ConcurrentUpdateError:
+        raise NeedsExecutorError from None  # Another error may come first, such as a duplicate key.
 
 
 async def _restart() -> NoReturn:

@@ -15,6 +15,7 @@ from txndb.sql.executor.by_key.access import (
     NeedsExecutorError,
     Outcome,
     RowsFunction,
+    Steps,
     UnsupportedPlanError,
 )
 from txndb.sql.executor.by_key.rows import KEYS_MAX, index_info
@@ -89,15 +90,21 @@ class KeyedWrites:
 
     # --- statements
 
-    def new_rows(self, access: KeyAccess) -> Rows:
+    def _new_rows(self, access: KeyAccess) -> Steps[Rows]:
         """Return the checked rows of an INSERT."""
-        rows = access.new_rows
-        if rows is None:
-            rows = access.new_rows = self._completed(self._source(access), access)
-        return rows
+        if access.new_rows is None:
+            rows = yield from self._source(access)
+            access.new_rows = self._completed(rows, access)
+        return access.new_rows
 
-    def insert(self, access: KeyAccess) -> Outcome:
-        rows = self.new_rows(access)
+    def new_keys(self, access: KeyAccess) -> list[bytes]:
+        """Return the unique keys of the rows of an INSERT."""
+        next(self._new_rows(access), None)
+        assert access.new_rows is not None, "the rows of an INSERT by key need no stored values"
+        return self._target.unique_keys(access.new_rows)
+
+    def insert(self, access: KeyAccess) -> Steps[Outcome]:
+        rows = yield from self._new_rows(access)
         codec = self._codec
         row_keys = codec.primary.unique_keys(rows)
         writes: Writes = dict(zip(row_keys, map(codec.encode, rows), strict=True))
@@ -106,27 +113,28 @@ class KeyedWrites:
                 writes.update(index_writes(codec, row))
         _check_sizes(writes)
         checks = self._checks(access, [], rows, _Checks())
-        _claim_absent(access, [], self._target.writer.claimed_keys(rows, row_keys), checks, writes)
+        yield from _claim_absent(access, [], self._target.writer.claimed_keys(rows, row_keys), checks, writes)
         return Outcome(len(rows), self._returned(rows, access), writes, [([], rows)], checks.deferred)
 
-    def upsert(self, access: KeyAccess) -> Outcome:
+    def upsert(self, access: KeyAccess) -> Steps[Outcome]:
         conflict = self._dml.conflict
         assert conflict is not None
         codec = self._codec
-        rows = self.new_rows(access)
+        rows = yield from self._new_rows(access)
         writes: Writes = {}
         checks = _Checks()
         changes: list[tuple[Rows, Rows]] = []
         locked: list[bytes] = []
         wanted: list[bytes] = []
-        for row, existing in zip(rows, self._conflicting_rows(rows, access), strict=True):
+        conflicting = yield from self._conflicting_rows(rows, access)
+        for row, existing in zip(rows, conflicting, strict=True):
             if existing is None:
                 writes[codec.key_of(row)] = codec.encode(row)
                 writes.update(index_writes(codec, row))
                 changes.append(([], [row]))
             elif (resolved := conflict.resolve(existing, row, False, access)) is not None:
                 (new,) = self._completed([resolved], access, "UPDATE")
-                old = self._with_index_values(existing, access)
+                old = yield from self._with_index_values(existing, access)
                 self._replace(old, new, writes, locked, wanted)
                 changes.append(([old], [new]))
         if len(rows) > 1 and (locked or wanted):  # A row may free or take the key of another.
@@ -134,12 +142,12 @@ class KeyedWrites:
         _check_sizes(writes)
         for old_rows, new_rows in changes:
             self._checks(access, old_rows, new_rows, checks)
-        _claim_absent(access, locked, wanted, checks, writes)
+        yield from _claim_absent(access, locked, wanted, checks, writes)
         written = [(*new_rows[0], bool(old_rows)) for old_rows, new_rows in changes]
         return Outcome(len(changes), self._returned(written, access), writes, changes, checks.deferred)
 
-    def update(self, access: KeyAccess) -> Outcome:
-        old_rows = self._source(access)
+    def update(self, access: KeyAccess) -> Steps[Outcome]:
+        old_rows = yield from self._source(access)
         if not old_rows:
             return Outcome(0, [])
         codec = self._codec
@@ -152,30 +160,30 @@ class KeyedWrites:
             writes[codec.key_of(new_rows[0])] = codec.encode(new_rows[0])
         else:
             if codec.index_values:
-                old_rows = [self._with_index_values(old_rows[0], access)]
+                old_rows = [(yield from self._with_index_values(old_rows[0], access))]
                 new_rows = [self._target.writer.with_unchanged_values(old_rows[0], new_rows[0])]
             self._replace(old_rows[0], new_rows[0], writes, locked, wanted)
         _check_sizes(writes)
         outcome = Outcome(1, [], writes, [(old_rows, new_rows)])
         if self._foreign_keys or locked or wanted:
             checks = self._checks(access, old_rows, new_rows, _Checks())
-            _claim_absent(access, locked, wanted, checks, writes)
+            yield from _claim_absent(access, locked, wanted, checks, writes)
             outcome.deferred_checks = checks.deferred
         outcome.rows = self._returned(returned, access)
         return outcome
 
-    def delete(self, access: KeyAccess) -> Outcome:
-        rows = self._source(access)
+    def delete(self, access: KeyAccess) -> Steps[Outcome]:
+        rows = yield from self._source(access)
         if not rows:
             return Outcome(0, [])
         codec = self._codec
-        old = self._with_index_values(rows[0], access)
+        old = yield from self._with_index_values(rows[0], access)
         key = codec.key_of(old)
         _, *unique_entries = keys_freed_by_delete(
             codec, [old], [key]
         )  # The row's existence key is locked with it.
         if unique_entries:
-            access.claim(unique_entries)
+            yield from access.claim(unique_entries)
         writes: Writes = {key: None}
         if self._has_indexes:
             writes.update((entry_key, None) for entry_key, _ in index_writes(codec, old))
@@ -199,11 +207,11 @@ class KeyedWrites:
             raise NeedsExecutorError
         return rows
 
-    def _with_index_values(self, row: Row, access: KeyAccess) -> Row:
+    def _with_index_values(self, row: Row, access: KeyAccess) -> Steps[Row]:
         codec = self._codec
         if not codec.index_values:
             return row
-        stored_values = access.claim([index.key(row) for index in codec.index_values])
+        stored_values = yield from access.claim([index.key(row) for index in codec.index_values])
         return with_index_values(codec, row, iter(stored_values))
 
     def _replace(self, old: Row, new: Row, writes: Writes, locked: list[bytes], wanted: list[bytes]) -> None:
@@ -219,7 +227,7 @@ class KeyedWrites:
         writes.update(dict.fromkeys(deletes))
         writes.update(puts)
 
-    def _conflicting_rows(self, rows: Rows, access: KeyAccess) -> list[Row | None]:
+    def _conflicting_rows(self, rows: Rows, access: KeyAccess) -> Steps[list[Row | None]]:
         """Lock the unique keys of new rows, and return for each the stored row with which it conflicts, or None.
 
         DO NOTHING neither reads nor locks that row, and gets the new row in its place.
@@ -230,7 +238,7 @@ class KeyedWrites:
         _check_claimable(keys)
         if updates and any(not index.primary for index in target.arbiters):
             access.mark_locks()  # See `ResultRelation._lock_unique_keys`.
-        values = (
+        values = yield from (
             access.claim(keys) if updates else access.claim_if_absent(keys, lambda: target.keys_by_row(rows))
         )
         stored = dict(zip(keys, values, strict=True))
@@ -240,12 +248,10 @@ class KeyedWrites:
             for index, key in conflict_keys(row, target.arbiters):
                 if (value := stored[key]) is None:
                     continue
-                if (
-                    updates
-                    and not index.primary
-                    and (value := access.claim([self._codec.row_key(index, value)])[0]) is None
-                ):
-                    raise NeedsExecutorError
+                if updates and not index.primary:
+                    (value,) = yield from access.claim([self._codec.row_key(index, value)])
+                    if value is None:
+                        raise NeedsExecutorError
                 existing = self._codec.decode(value) if updates else row
                 break
             if existing is None and any(
@@ -289,7 +295,7 @@ def _check_claimable(keys: list[bytes]) -> None:
 
 def _claim_absent(
     access: KeyAccess, locked: list[bytes], absent: list[bytes], checks: _Checks, writes: Writes
-) -> None:
+) -> Steps[None]:
     """Lock `locked` and `absent`. Make sure that the latter are absent, and that the parents exist after `writes`."""
     parents = []
     for key, index in checks.parents.items():
@@ -300,5 +306,7 @@ def _claim_absent(
     keys = locked + absent
     if len(keys) + len(parents) > 1:
         _check_claimable(keys + [key for _, key in parents])
-    if (keys or parents) and access.claim(keys, parents)[len(locked) :].count(None) < len(absent):
-        raise NeedsExecutorError
+    if keys or parents:
+        values = yield from access.claim(keys, parents)
+        if values[len(locked) :].count(None) < len(absent):
+            raise NeedsExecutorError

@@ -31,6 +31,10 @@ class HiddenIndexes:
     def newer_facts(self) -> FactsByTable:
         return combined(self._facts_of_others, self._own_facts)
 
+    @property
+    def hides_anything(self) -> bool:
+        return bool(self._facts_of_others or self._own_facts or self._snapshot.hidden_spans)
+
     async def load_catalog(self, services: SqlServices) -> None:
         """Prepare for `follow`."""
         if self._catalog is None:

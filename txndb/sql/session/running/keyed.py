@@ -19,7 +19,6 @@ from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.sequences.functions import DrawNeededError
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
 from txndb.sql.session.blocks.block import Block
-from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.ending import leave_shortcut
 from txndb.sql.session.shared.shortcut_exits import Shortcut
@@ -31,9 +30,10 @@ T = TypeVar("T")
 def may_run_by_key(context: SessionContext, block: Block, executable: Executable) -> bool:
     """Whether a plan may run as its function. After DDL, a transaction needs further locks (rule D11).
 
-    Under snapshot isolation, writes need further checks (rule I1).
+    Under snapshot isolation, writes need further checks once an index or constraint is newer than the snapshot (S3).
     """
-    if block.state.read_mode is ReadMode.ONE_SNAPSHOT and not executable.read_only:
+    hidden = block.catalog_use.hidden_indexes
+    if hidden is not None and not executable.read_only and hidden.hides_anything:
         return False
     return executable.may_run_by_key and context.may_batch and not block.catalog_use.own_ddl
 
@@ -52,7 +52,7 @@ def without_pauses(context: SessionContext, work: Callable[[], T]) -> T:
 class KeyedExecution:
     """Call `call`, then `finish` if that returns None, and release `mark` after the statement has ended either way."""
 
-    __slots__ = ("_context", "_run", "executable", "mark")
+    __slots__ = ("_context", "_run", "call", "executable", "mark")
 
     def __init__(
         self,
@@ -68,11 +68,10 @@ class KeyedExecution:
         self.executable = executable
         self._run = KeyedRun(executable.by_key, values, context.env, block, block.txn, view, work)
         self.mark = StatementMark(context, executable.plan)
-
-    def call(self) -> Outcome | None:
-        """Run the statement if that needs no request and no wait."""
-        run = self._run
-        return without_pauses(self._context, run.call) if self.executable.handles_large_values else run.call()
+        self.call: Callable[[], Outcome | None] = self._run.call
+        """Runs the statement for as long as that needs no request and no wait."""
+        if executable.handles_large_values:
+            self.call = partial(without_pauses, context, self.call)
 
     async def finish(self) -> Outcome | None:
         """Run the statement to its end. Return None if the general executor has to run it from the start."""
@@ -81,13 +80,11 @@ class KeyedExecution:
             self.mark.undo_in_memory()
             if (outcome := await interruptible(partial(self.call))) is not None:  # There `nextval` can wait.
                 return outcome
-        outcome = await self._run.finish(self._call_again)
+        outcome = await self._run.finish(self.call, self._may_restart)
         if outcome is None:
             leave_shortcut(self._context, Shortcut.BY_KEY, self._run.error or NeedsExecutorError(), self.mark)
         return outcome
 
-    def _call_again(self) -> Outcome | None:
-        if len(self._context.notices) > self.mark.notice_count:  # The call might repeat them.
-            self._run.leave()
-            return None
-        return self.call()
+    def _may_restart(self) -> bool:
+        """Return False if the statement has raised notices, which a restart might repeat."""
+        return len(self._context.notices) <= self.mark.notice_count

@@ -102,6 +102,8 @@ class Starter:
 
     def _on_batch_end(self, statement: BatchedStatement, is_final: bool) -> None:
         statement.holder = None
+        if statement.wanted is not None:
+            statement.abandon()
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)
         error = statement.error if is_final else statement.interruption

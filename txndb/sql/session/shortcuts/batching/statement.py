@@ -1,14 +1,14 @@
 """One statement in a batch of autocommit statements.
 
 The statement is a function by key (`executor.by_key`), for which the `BatchedStatement` object is the access to the
-data. It has no asyncio task. The batch calls the function with the values that it has read, until it needs no others.
-A call that returns has seen one state of the batch, and only then do its writes take effect (rules B2, B3).
+data. It has no asyncio task. The function pauses until the batch has read the values that it needs. It starts again if
+another statement has meanwhile changed one that it has seen. So a function that returns has seen one state of the
+batch, and only then do its writes take effect (rules B2, B3).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final, NoReturn, Protocol
 
 from txndb.errors import InternalError, TxndbError
@@ -16,14 +16,13 @@ from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
 from txndb.sql.catalog.leases import Age
 from txndb.sql.executor.by_key.access import (
-    CALLS_MAX,
     IndexInfo,
     LockedRow,
     NeedsExecutorError,
     Outcome,
     Parents,
+    Steps,
     Values,
-    ValuesNeededError,
 )
 from txndb.sql.executor.codegen import Rows
 from txndb.sql.executor.writes.absent_keys import KeysByRow
@@ -35,6 +34,8 @@ from txndb.sql.session.undo import StatementMark
 from txndb.txn.api import Lock, ScanOptions, Span, existence_key_of
 from txndb.txn.buffer.memtable import bytes_of
 
+CALLS_MAX: Final = 12
+"""A statement runs alone if its function has to be started or continued more often than this."""
 WRITE_BYTES_MAX: Final = 64 * 1024
 """A statement that writes more runs unbatched, because it would gain nothing and delay the rest of its batch."""
 
@@ -82,6 +83,8 @@ class BatchedStatement:
         "_calls",
         "_client_params",
         "_read",
+        "_seen",
+        "_steps",
         "age",
         "attempts",
         "catalog",
@@ -145,6 +148,9 @@ class BatchedStatement:
         if self._calls:
             self.mark.undo_in_memory()
         self._calls = 0
+        self._steps: Steps[Outcome] | None = None
+        self._seen: dict[bytes, bytes | None] = {}
+        """The values that the function has got since it started."""
         self.result: Outcome | None = None
         self.new_rows: Rows | None = None
         self.range_count = 0
@@ -160,28 +166,38 @@ class BatchedStatement:
         self.call(_NOTHING_READ)
 
     def call(self, read: BatchValues) -> None:
-        """Call the statement's function with the values that its batch has read."""
+        """Start or continue the statement's function with the values that its batch has read."""
         executable = self.executable
         assert executable.by_key is not None
         self._read = read
         self.wanted = None
         self._calls += 1
+        steps = self._steps
+        self._steps = None
+        if steps is None or (self._seen and not self._seen.items() <= read.values.items()):
+            self._seen.clear()
+            steps = executable.by_key.run(self)
         try:
-            if (
-                self._calls > CALLS_MAX or len(self.context.notices) > self.mark.notice_count
-            ):  # It might repeat them.
+            has_notices = len(self.context.notices) > self.mark.notice_count  # A restart might repeat them.
+            if self._calls > CALLS_MAX or has_notices:
                 raise NeedsExecutorError
             if executable.handles_large_values:
-                result = without_pauses(self.context, partial(executable.by_key.run, self))
+                self.wanted, self.mode = without_pauses(self.context, steps.__next__)
             else:
-                result = executable.by_key.run(self)
+                self.wanted, self.mode = next(steps)
+            self._steps = steps
+        except StopIteration as end:
+            result: Outcome = end.value
             if result.writes and bytes_of(result.writes) > WRITE_BYTES_MAX:
-                raise NeedsExecutorError
-            self.result = result
-        except ValuesNeededError:
-            return
+                self.error = NeedsExecutorError()
+            else:
+                self.result = result
         except Exception as error:  # noqa: BLE001 - it concerns this statement only
             self.error = error
+
+    def abandon(self) -> None:
+        """Drop the paused function. It refers to this statement, which would otherwise wait for the collector."""
+        self._steps = None
 
     @property
     def must_run_alone(self) -> bool:
@@ -190,30 +206,34 @@ class BatchedStatement:
 
     # --- the access to the data (`KeyAccess`)
 
-    def _need(self, keys: Sequence[bytes], mode: Lock) -> NoReturn:
-        self.wanted = keys
-        self.mode = mode
-        raise ValuesNeededError
-
-    def _values(self, keys: list[bytes], mode: Lock) -> Values:
-        locks = self._read.locks
+    def _values(self, keys: list[bytes], mode: Lock) -> Steps[Values]:
         for key in keys:
-            if locks.get(key, 0) < mode:
-                self._need(keys, mode)
-        return list(map(self._read.values.__getitem__, keys))
+            while self._read.locks.get(key, 0) < mode:
+                yield keys, mode
+        values = []
+        for key in keys:
+            value = self._seen[key] = self._read.values[key]
+            values.append(value)
+        return values
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Values:
+    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
         return self._values(keys, Lock.SHARED)
 
     def scan(self, span: Span, options: ScanOptions) -> NoReturn:
         raise InternalError("a batched statement tried to scan a span")
 
-    def lock_row(self, key: bytes, row: LockedRow) -> bytes | None:
+    def lock_row(self, key: bytes, row: LockedRow) -> Steps[Rows]:
         keys = [key, existence_key_of(key)] if row.lock is Lock.UPDATE else [key]
-        return self._values(keys, Lock.EXCLUSIVE)[0]
+        values = yield from self._values(keys, Lock.EXCLUSIVE)
+        return row.rows_of(self, values[0])
 
-    def claim(self, keys: list[bytes], parents: Parents = ()) -> Values:
-        values = self._values(keys, Lock.EXCLUSIVE)
+    def claim(self, keys: list[bytes], parents: Parents = ()) -> Steps[Values]:
+        values = yield from self._values(keys, Lock.EXCLUSIVE)
+        while parents and (unchecked := self._unchecked(parents)):
+            yield unchecked, Lock.KEY_SHARE
+        return values
+
+    def _unchecked(self, parents: Parents) -> list[bytes]:
         read = self._read
         unchecked = []
         for index, key in parents:
@@ -224,11 +244,9 @@ class BatchedStatement:
                 unchecked.append(key)
             elif not read.parents[key]:
                 raise NeedsExecutorError
-        if unchecked:
-            self._need(unchecked, Lock.KEY_SHARE)
-        return values
+        return unchecked
 
-    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Values:
+    def claim_if_absent(self, keys: list[bytes], by_row: Callable[[], KeysByRow]) -> Steps[Values]:
         """Lock all keys, because the statement's transaction ends with it."""
         return self._values(keys, Lock.EXCLUSIVE)
 
