@@ -162,9 +162,11 @@ def outcomes(monkeypatch):
 
 
 @pytest.mark.parametrize("gateway", [LEASEHOLDER, OTHER_NODE], ids=["local", "remote"])
-@pytest.mark.parametrize("layout", LAYOUTS)
-def test_random_statements_give_the_replies_and_locks_of_the_general_executor(layout, gateway, outcomes):
-    script = list(draw_script(f"{layout} {gateway}", 80))
+@pytest.mark.parametrize(("layout", "timeout"), [*((name, "0") for name in LAYOUTS), ("split", "1h")])
+def test_random_statements_give_the_replies_and_locks_of_the_general_executor(
+    layout, timeout, gateway, outcomes
+):
+    script = [(f"SET transaction_timeout = '{timeout}'", ()), *draw_script(f"{layout} {gateway}", 80)]
     expected = replies(script, layout, gateway, "off")
     setup_count = len(outcomes)
     outcomes.clear()
@@ -311,6 +313,21 @@ def test_statement_that_waits_for_a_lock_sees_the_committed_row_and_obeys_its_ti
     assert not waiting.done()
     world.execute(holder, "COMMIT")
     assert world.finish(waiting).rows == [("xxx",)]
+
+
+@pytest.mark.parametrize("timeout_s", [0.2, 0.8], ids=["short", "longer than a batch"])
+@pytest.mark.parametrize("begin", ["SELECT", "BEGIN ISOLATION LEVEL READ COMMITTED"])
+def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
+    world, connection = connect("one range", LEASEHOLDER)
+    append = "UPDATE owners SET note = concat(note, 'x') WHERE id = 1"
+    holder = world.connect(LEASEHOLDER)
+    world.execute(holder, append, "BEGIN", append)
+    world.execute(connection, f"SET transaction_timeout = '{timeout_s}s'", begin)
+    began_s = world.loop.time()
+    with pytest.raises(TxndbError, match="transaction timeout"):
+        world.execute(connection, append)
+    assert world.loop.time() - began_s == pytest.approx(timeout_s, abs=0.05)
+    assert world.execute(holder, "COMMIT", "SELECT note FROM owners WHERE id = 1") == [("xx",)]
 
 
 def test_statement_is_refused_once_its_privilege_is_revoked_and_obeys_a_new_policy():

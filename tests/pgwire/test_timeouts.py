@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import select
 import socket
 import struct
@@ -176,6 +177,18 @@ def test_idle_in_transaction_timeout_does_not_apply_outside_a_transaction(table:
     began_s = time.monotonic()
     assert _errors_until_disconnected(table, settings) == ["57P05"]
     assert time.monotonic() - began_s > 0.1
+
+
+def test_transaction_timeout_ends_a_session_whose_statements_never_wait(table: str) -> None:
+    with psycopg.connect(table, autocommit=True) as busy:
+        busy.execute("SET transaction_timeout = '100ms'")
+        with contextlib.suppress(psycopg.Error):
+            busy.execute("BEGIN")
+            for _ in range(100_000):
+                busy.execute("UPDATE waits SET v = v + 1 WHERE k = 1")
+        assert busy.closed
+    with psycopg.connect(table) as other:
+        assert other.execute("SELECT v FROM waits WHERE k = 1 FOR UPDATE").fetchone() == (10,)
 
 
 def test_transaction_timeout_closes_the_session_during_a_statement(table: str) -> None:

@@ -29,6 +29,7 @@ _SETTINGS: Final = (
     "SET statement_timeout = 1",
     "SET statement_timeout = 5",
     "SET lock_timeout = 20",
+    "SET transaction_timeout = '1h'",
     "RESET ALL",
 )
 _RECONNECTS_MAX: Final = 10

@@ -182,7 +182,7 @@ class SessionContext:
         self.reads_snapshots = self.isolation in WEAK_LEVELS or (
             self.isolation == REPEATABLE_READ and self.info.postgres.has_snapshot_isolation
         )
-        self.may_batch = settings.get("txndb.batch_statements") == "on" and not self.timeouts.transaction_s
+        self.may_batch = settings.get("txndb.batch_statements") == "on"
         self.log_statement = settings.get("log_statement")
         self.may_batch &= self.log_statement in ("none", "ddl")  # Only the general route logs statements.
         is_ordered = settings.get("txndb.ordered_sequences") == "on"

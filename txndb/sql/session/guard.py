@@ -98,6 +98,9 @@ class Guard:
         """Note that a statement begins which is over before anything can interrupt it. Return False if it may not."""
         if self._termination is not None:
             return False
+        limit_s = self._context.timeouts.transaction_s
+        if limit_s and self._transaction_age_s() >= limit_s:
+            return False
         self._pending_cancel = None
         if self._interrupt_reason is not None:
             self._forget_interrupt()
@@ -111,7 +114,10 @@ class Guard:
         self._pending_cancel = None
         self.began_us = self._wall_us()
         self._interrupt_taskless = interrupt
-        if self._context.timeouts.statement_s and (timeout := self.running_timeout()) is not None:
+        timeouts = self._context.timeouts
+        if (timeouts.statement_s or timeouts.transaction_s) and (
+            timeout := self.running_timeout()
+        ) is not None:
             loop = asyncio.get_running_loop()
             left_s, error = timeout
             self._taskless_timer = loop.call_later(left_s, interrupt, error)
@@ -162,6 +168,9 @@ class Guard:
             pending_error = self._refusal(new)
         if pending_error is not None:
             getattr(work, "close", lambda: None)()  # it will never be awaited
+            if isinstance(pending_error, SessionTimeoutError):
+                self._transactions.note_error(pending_error)
+                await self._transactions.end()
             raise await self._transactions.failed(pending_error)
         task = self._task = asyncio.current_task()
         assert task is not None
@@ -267,7 +276,10 @@ class Guard:
     def running_timeout(self, since_s: float = 0.0) -> Bound | None:
         """Return the time left and the timeout error for a statement that began at loop time `since_s` (0: now)."""
         running_s = asyncio.get_running_loop().time() - since_s if since_s else 0.0
-        return self._context.timeouts.running(running_s, self._transaction_age_s())
+        is_autocommit = self._transactions.current is None
+        return self._context.timeouts.running(
+            running_s, running_s if is_autocommit else self._transaction_age_s()
+        )
 
     def idle_timeout(self) -> Bound | None:
         """Return how long the session may stay idle, and the timeout error."""

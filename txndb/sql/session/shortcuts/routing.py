@@ -1,8 +1,8 @@
 """Decides the route of a client's statement: the general one, or one of three shortcuts with the same results.
 
 The decision is the same for the simple and the extended query protocol. A batch or a set may still give a statement up.
-It is then undone, and runs by itself. `txndb.batch_statements = off` disables all shortcuts, and so do
-`transaction_timeout` and a `log_statement` of `mod` or `all`.
+It is then undone, and runs by itself. `txndb.batch_statements = off` disables all shortcuts, and so does
+a `log_statement` of `mod` or `all`.
 """
 
 from __future__ import annotations

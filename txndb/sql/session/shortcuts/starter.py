@@ -108,7 +108,9 @@ class Starter:
             self._ended.set_result(None)
         error = statement.error if is_final else statement.interruption
         if not is_final and (error is None or isinstance(error, SessionTimeoutError)):
-            self._on_done(self._hand_back())  # The guard refuses it, if the session is ending.
+            if error is not None:
+                self._guard.fail_continuation(error)  # Only a task can end the session.
+            self._on_done(self._hand_back())
             return
         guard = self._guard
         self._waiting = None
