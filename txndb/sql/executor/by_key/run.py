@@ -286,8 +286,10 @@ class KeyedRun:
         """Only a single key is waited for. Several must be free, because the executor locks them in its own order."""
         txn = self._txn
         may_wait = len(keys) == 1 and not parents and self._lock_mark is None
-        if not may_wait and not await txn.prefetch(keys, parents):
-            raise NeedsExecutorError
+        if not may_wait:
+            own_writes = txn.buffered(keys)
+            if not await txn.prefetch([key for key in keys if key not in own_writes], parents):
+                raise NeedsExecutorError
         if parents and not all(map((await txn.lock_parents(parents)).__contains__, parents)):
             raise NeedsExecutorError
         return await txn.get(keys, Lock.EXCLUSIVE)
