@@ -2,17 +2,25 @@
 
 Each figure is the difference between a statement and a baseline that lacks the step, divided by the number of rows or
 requests. The table has eight columns, and its pages are cached. The remote figures add the time of both nodes.
+
+`--calls` instead counts the Python calls of twenty statements by key in a block, on three simulated nodes.
 """
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from types import FrameType
 from typing import NamedTuple
 
 import psycopg
 from support.clusters import pids_of, temporary_cluster
 from support.processor import processor_ms
+
+import txndb
+from txndb.testing.world import SimulatedCluster
 
 ROWS = 50_000
 SAMPLE_ROWS = 2000
@@ -149,11 +157,80 @@ def measure(url: str, pids: Sequence[int], step: Step) -> float:
         return 1000 * (least_ms(step.query) - least_ms(step.baseline)) / step.count
 
 
+BLOCKS = 10
+BY_KEY = ("SELECT n FROM t WHERE id = %s", "UPDATE t SET n = n + 1 WHERE id = %s") * 10
+PACKAGE = Path(txndb.__file__).parent
+OF_NODES = (str(PACKAGE), "<generated>")
+NOT_OF_NODES = tuple(str(PACKAGE / name) for name in ("client", "sim", "testing", "tools"))
+
+
+def count_calls(work: Callable[[], None]) -> int:
+    """Count how often a function of a node starts or resumes. Comprehensions are not calls from Python 3.12 on."""
+    count = 0
+    client_frames = set()
+
+    def on_event(frame: FrameType, event: str, _: object) -> None:
+        nonlocal count
+        path = frame.f_code.co_filename
+        if event == "return":
+            client_frames.discard(frame)
+        elif event == "call" and path.startswith(OF_NODES) and not path.startswith(NOT_OF_NODES):
+            caller = frame.f_back
+            if caller in client_frames or is_of_client(path, caller.f_code.co_filename):
+                client_frames.add(frame)
+            else:
+                count += not frame.f_code.co_name.endswith("comp>")
+
+    sys.setprofile(on_event)
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return count
+
+
+def is_of_client(path: str, caller_path: str) -> bool:
+    """Whether the client calls code that it shares with the nodes."""
+    return Path(path).parent.name in ("pgwire", "text") and caller_path.startswith(NOT_OF_NODES)
+
+
+def calls_of_block(level: str, gateway: int) -> int:
+    """Return the calls from BEGIN to COMMIT, with the background work of that time. Node 1 has the lease."""
+    with SimulatedCluster(error_bound_us=0) as world:
+        world.connect(1, autocommit=True).execute(
+            "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL) WITH (autovacuum_enabled = off);"
+            "INSERT INTO t SELECT g, 0 FROM generate_series(0, 400) g; ANALYZE"
+        )
+        world.wait(3)
+        connection = world.connect(gateway, autocommit=True)
+
+        def run_blocks() -> None:
+            for block in range(BLOCKS):
+                connection.execute(f"BEGIN ISOLATION LEVEL {level}")
+                for key, sql in enumerate(BY_KEY, block * len(BY_KEY)):
+                    connection.execute(sql, (key,))
+                connection.execute("COMMIT")
+
+        run_blocks()
+        return count_calls(run_blocks) // BLOCKS
+
+
+def print_calls() -> None:
+    print("| Calls of twenty statements by key | Local lease | Remote lease |\n|---|---:|---:|")
+    for level in ("READ COMMITTED", "SERIALIZABLE"):
+        print(f"| {level} | {calls_of_block(level, 1):,} | {calls_of_block(level, 2):,} |")
+
+
 def main() -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3), help="3 measures remote requests")
-    nodes = parser.parse_args().nodes
+    parser.add_argument("--calls", action="store_true", help="count the calls of statements by key instead")
+    options = parser.parse_args()
+    if options.calls:
+        print_calls()
+        return
+    nodes = options.nodes
     with temporary_cluster(nodes, ["--set=txndb.columnar=off"]) as cluster:
         with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
             for statement in SETUP:

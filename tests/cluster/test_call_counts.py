@@ -40,13 +40,13 @@ TRANSACTIONS = {
     "transfer": ["BEGIN", UPDATE, UPDATE + " + 200", "COMMIT"],
 }
 RECORDED_CALLS = {
-    ("select", OTHER_NODE): 243,
-    ("insert", OTHER_NODE): 900,
-    ("update", OTHER_NODE): 811,
-    ("scan", OTHER_NODE): 491,
-    ("order", LEASEHOLDER): 1253,
-    ("order", OTHER_NODE): 1641,
-    ("transfer", OTHER_NODE): 2527,
+    ("select", OTHER_NODE): 221,
+    ("insert", OTHER_NODE): 850,
+    ("update", OTHER_NODE): 803,
+    ("scan", OTHER_NODE): 374,
+    ("order", LEASEHOLDER): 1127,
+    ("order", OTHER_NODE): 1554,
+    ("transfer", OTHER_NODE): 1911,
 }
 
 

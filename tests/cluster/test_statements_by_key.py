@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import TxndbError
+from txndb.errors import RetryError, TxndbError
 from txndb.sql import bridge
 from txndb.sql.executor.by_key.access import LockedRow
 from txndb.sql.executor.by_key.run import KeyedRun
@@ -328,6 +328,70 @@ def test_waiting_statement_ends_at_its_transaction_timeout(begin, timeout_s):
         world.execute(connection, append)
     assert world.loop.time() - began_s == pytest.approx(timeout_s, abs=0.05)
     assert world.execute(holder, "COMMIT", "SELECT note FROM owners WHERE id = 1") == [("xx",)]
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        (["SET LOCAL ROLE clerk"], "42501"),
+        (["SELECT set_config('role', 'clerk', true)"], "42501"),
+        (["SET LOCAL search_path = nowhere"], "42P01"),
+        (["SET TRANSACTION READ ONLY"], "25006"),
+        (["ALTER TABLE owners ADD CHECK (length(note) < 4)"], "23514"),
+        (["COMMIT", "BEGIN READ ONLY", "SAVEPOINT s"], "25006"),
+        (["ROLLBACK TO s"], [("x",)]),
+    ],
+)
+def test_repeated_statement_follows_changes_in_its_transaction(level, changes, expected):
+    world, connection = connect("one range", LEASEHOLDER, has_snapshot_isolation=True)
+    append = "UPDATE owners SET note = concat(note, 'x') WHERE id = 1 RETURNING note"
+    world.execute(
+        connection, "CREATE ROLE clerk", f"BEGIN ISOLATION LEVEL {level}", "SAVEPOINT s", *[append] * 3
+    )
+    assert connection._node_session.guard.admitted_plans
+    world.execute(connection, *changes)
+    assert expected in world.run(reply(connection, append, ()))
+
+
+@pytest.mark.parametrize(
+    ("level", "change"),
+    [
+        ("READ COMMITTED", "ALTER TABLE owners ADD extra int DEFAULT 7"),
+        ("READ COMMITTED", "ALTER TABLE owners RENAME TO others"),
+        ("READ COMMITTED", "UPDATE owners SET note = 'new'"),
+        ("SERIALIZABLE", "CREATE TABLE unrelated ()"),
+    ],
+)
+def test_repeated_query_follows_changes_on_another_node(level, change):
+    query = "SELECT *, statement_timestamp() > now() + '1s' FROM owners WHERE id = 1"
+    answers = []
+    for setting in ("on", "off"):
+        world, connection = connect("one range", LEASEHOLDER, setting)
+        before = world.execute(connection, f"BEGIN ISOLATION LEVEL {level}", "SAVEPOINT s", *[query] * 3)
+        assert bool(connection._node_session.guard.admitted_plans) == (setting == "on")
+        changing = world.start(world.connect(OTHER_NODE).execute(change))
+        world.wait(1)
+        during = world.run(reply(connection, query, ()))
+        assert before not in during
+        world.execute(connection, "COMMIT")
+        world.finish(changing)
+        world.execute(connection, "BEGIN", "SAVEPOINT s")
+        answers.append((during, world.run(reply(connection, query, ()))))
+    assert answers[0] == answers[1]
+
+
+@pytest.mark.parametrize(
+    "sql", ["UPDATE owners SET note = 'a' WHERE id = 1", "SELECT note FROM owners WHERE id = 2"]
+)
+def test_repeated_statement_fails_after_a_wound(sql):
+    world, connection = connect("one range", LEASEHOLDER)
+    older = world.connect(OTHER_NODE)
+    world.execute(older, "BEGIN", "SET deadlock_timeout = 1", "INSERT INTO kinds VALUES (9)")
+    world.execute(connection, "BEGIN", "UPDATE owners SET note = '' WHERE id = 0", *[sql] * 3)
+    world.execute(older, "UPDATE owners SET note = 'b'", "COMMIT")
+    with pytest.raises(RetryError):
+        world.execute(connection, sql)
 
 
 def test_statement_is_refused_once_its_privilege_is_revoked_and_obeys_a_new_policy():

@@ -231,3 +231,18 @@ def test_stale_plan_error_tells_drivers_to_prepare_again() -> None:
     """
     assert b"\0RRevalidateCachedQuery\0" in error_response(sql_error("0A000", PLAN_CHANGED))
     assert b"\0R" not in error_response(sql_error("0A000", "something else"))
+
+
+def test_execution_with_any_damaged_byte_is_parsed_alike_in_one_piece_and_in_two() -> None:
+    bind = frontend.bind("", "name", [b"12", None])
+    rest = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
+
+    def parsed(*pieces: bytes) -> list[str]:
+        parser = frontend.FrontendParser()
+        parser.feed(frontend.startup({"user": "root"}))
+        return [repr(message) for piece in pieces for message in parser.feed(piece)]
+
+    for position in range(len(bind)):
+        for byte in (b"\0", b"\1", b"B", b"\xff"):
+            damaged = bind[:position] + byte + bind[position + 1 :]
+            assert parsed(damaged + rest) == parsed(damaged, rest)

@@ -446,7 +446,7 @@ SHORTCUTS = {
         ("block", KeyedRun, "claim"),
         ("block", Source, "values"),
         ("script", KeyedRun, "claim"),
-        ("script", RowsCompiler, "compile"),
+        ("script", RowsCompiler, "compile_values"),
         ("set", KeyedRun, "claim"),
     ],
 )

@@ -55,7 +55,16 @@ class DatabaseTime:
 
     def now_us(self) -> int:
         """Return the database time in microseconds since the Unix epoch. It stands still while it is unconfirmed."""
-        now_us = self.unconfirmed_us()
+        source = self._source
+        wall_us = source.wall_us()
+        monotonic_us = source.monotonic_us()
+        if -JITTER_US <= wall_us - monotonic_us - self._difference_us <= JITTER_US:
+            self._checked_us = (
+                monotonic_us  # Every statement comes here several times, so this saves the call below.
+            )
+            now_us = wall_us + self.offset_us
+        else:
+            now_us = self.unconfirmed_us()
         if self.is_confirmed:
             self._last_us = now_us
             self._last_at_us = self._checked_us

@@ -527,9 +527,8 @@ class Node:
         *arguments: *Arguments,
     ) -> T | None:
         """Read or lock keys in a range's replica on this node without a request."""
-        store = self.store
-        slot = store.slots.get(range_id)
-        if slot is None:
+        store = self._store
+        if store is None or (slot := store.slots.get(range_id)) is None:
             return None
         replica = slot.replica
         recorder = store.recorder

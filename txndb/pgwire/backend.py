@@ -143,12 +143,12 @@ def _wide_row_encoder(encoders: tuple[Encoder, ...]) -> RowsEncoder:
     return encode
 
 
-@lru_cache(maxsize=1024)
 def function_call_response(data_row: bytes) -> bytes:
     """Build a FunctionCallResponse with the only value of an encoded DataRow."""
     return message(b"V", data_row[HEADER_BYTES + 2 :])
 
 
+@lru_cache(maxsize=1024)
 def command_complete(tag: str) -> bytes:
     """Build CommandComplete. It is cached because the same few tags recur."""
     return message(b"C", zstring(tag))

@@ -210,6 +210,18 @@ class Framer(Generic[M]):
         """Whether the next byte begins a message that will be decoded."""
         return not (self._buffer or self._dropping or self._dead)
 
+    def decode_sole(self, data: bytes, stop: int) -> M | None:
+        """Return the message in `data[:stop]` if that is exactly one valid message. Otherwise `feed` has to get it."""
+        if self._buffer or self._dropping or self._dead or stop < HEADER_BYTES:
+            return None
+        length = unpack_u32(data, 1)[0]
+        if 1 + length != stop or length > self._length_limits.get(data[0], 0):
+            return None
+        try:
+            return self._decoders[data[0]](data, HEADER_BYTES, stop)
+        except (ValueError, IndexError, struct.error):
+            return None
+
     def feed(self, data: bytes) -> list[M | Malformed]:
         """Add received bytes, and return the messages that are now complete, in order."""
         buffer = self._buffer

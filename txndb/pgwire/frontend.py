@@ -199,6 +199,7 @@ _COPY_DONE: Final = CopyDone()
 _TERMINATE: Final = Terminate()
 _USUAL_FORMATS: Final = {b"\0\0": (), b"\0\1\0\0": (TEXT,), b"\0\1\0\1": (BINARY,)}
 _RUN_PORTAL: Final[list[FrontendMessage | Malformed]] = [Describe("P", ""), Execute("", 0), _SYNC]
+_BIND_KIND: Final = ord("B")
 _RUN_PORTAL_BYTES: Final = b"D\0\0\0\6P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\4"
 """The bytes of Describe, Execute and Sync for the unnamed portal. Most statements end with them, so the parser matches
 them as a whole instead of decoding them.
@@ -372,7 +373,10 @@ class FrontendParser:
             framer = self._framer
             if not data.endswith(_RUN_PORTAL_BYTES):
                 return framer.feed(data)
-            messages = framer.feed(data[: -len(_RUN_PORTAL_BYTES)])
+            stop = len(data) - len(_RUN_PORTAL_BYTES)
+            if data[0] == _BIND_KIND and (bind := framer.decode_sole(data, stop)) is not None:
+                return [bind, *_RUN_PORTAL]
+            messages = framer.feed(data[:stop])
             return messages + (_RUN_PORTAL if framer.is_between_messages else framer.feed(_RUN_PORTAL_BYTES))
         if self._dead:
             return []

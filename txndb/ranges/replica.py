@@ -385,7 +385,7 @@ class Replica:
             raft.tick(now_us)  # the only voter renews its lease by itself
             if raft.lease_until_us <= now_us:
                 return False
-        return self.clock_trusted()
+        return self._clock.within_bound()
 
     def clock_trusted(self) -> bool:
         return self._clock.within_bound()

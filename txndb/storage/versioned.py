@@ -78,6 +78,8 @@ class VersionedEngine:
         self.recent_changes = RecentChanges(self.dispatcher)
         self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
         """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
+        self.is_migrated = self.migrated_end == DATA_END
+        """Whether all live rows are stored apart from the history."""
         self.moved_bytes = 0
         """The total size of the live rows that writes have moved to the history since the store was opened."""
         self.deletions = RecentDeletions(int.from_bytes(physical.get(_DELETED_TS_KEY) or b"", "big"))
@@ -225,11 +227,6 @@ class VersionedEngine:
 
     # ---- migrating
 
-    @property
-    def is_migrated(self) -> bool:
-        """Whether all live rows are stored apart from the history."""
-        return self.migrated_end == DATA_END
-
     def migrate(self, keys_max: int) -> None:
         """Move the live rows among the next `keys_max` keys out of the history.
 
@@ -266,6 +263,7 @@ class VersionedEngine:
         batch.put(_MIGRATED_END_KEY, position)
         self.physical.write(batch)
         self.migrated_end = position
+        self.is_migrated = position == DATA_END
 
     # ---- durability
 

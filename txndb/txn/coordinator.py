@@ -15,7 +15,7 @@ Only one task uses a transaction at a time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Container, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -24,6 +24,7 @@ from txndb.encoding.keys import KEY_MAX
 from txndb.errors import LockTimeoutError
 from txndb.primitives.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
+from txndb.ranges.leaseholder.at_once import read as read_at_once
 from txndb.releases.versions import Since
 from txndb.txn import compat
 from txndb.txn.api import (
@@ -81,6 +82,7 @@ class Transaction:
         self.memory = gateway.memory
         self._reader = LockingReader(self._locker, is_retry=self.is_retry)
         self.put = self.attempt.buffer.put
+        self.put_all = self.attempt.buffer.put_all
         self.get_at_once = self._reader.get_at_once
         gateway.register(self.attempt)
 
@@ -100,6 +102,23 @@ class Transaction:
 
     def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Coroutine[Any, Any, list[bytes | None]]:
         return self._reader.get(keys, lock)
+
+    def get_committed_at_once(self, keys: list[bytes]) -> list[bytes | None] | None:
+        """Read keys as a new `unlocked_view(at_once=True)` would. Return None if that needs a request or would fail,
+        or if the transaction has written one of them.
+        """
+        attempt = self.attempt
+        sender = self._gateway.sender
+        clock = self._gateway.clock
+        descriptor = sender.local_range(keys[0])
+        if descriptor is None or attempt.wound is not None or attempt.buffer.values_at(None, keys):
+            return None
+        if not clock.within_bound():
+            return None
+        attempt.bounds.observe(clock.snapshot_ts())
+        return sender.client.serve_at_once(
+            descriptor.range_id, read_at_once, keys, attempt.bounds.newest_seen
+        )
 
     def scan(
         self,
@@ -245,9 +264,6 @@ class Transaction:
 
     def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         return self.attempt.buffer.values_at(None, keys)
-
-    def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
-        self.attempt.buffer.put_all(writes)
 
     def delete(self, key: bytes) -> None:
         self.put(key, None)

@@ -38,7 +38,7 @@ from txndb.errors import (
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
-from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.descriptor import NODE_ID_MAX, RangeDescriptor, node_of
 from txndb.ranges.leaseholder.parts import Parts
 from txndb.resources.limits import PARKED_US, STATEMENT_TIMEOUT_US
 from txndb.txn.reported_spans import ReportedSpans
@@ -271,7 +271,9 @@ class Sender:
     def local_range(self, key: bytes) -> RangeDescriptor | None:
         """The descriptor of the cached range that holds `key`, if this node is believed to have its lease."""
         route = self.cache.find(key)
-        return route.descriptor if route is not None and node_of(route.leader) == self.client.node else None
+        return (
+            route.descriptor if route is not None and route.leader & NODE_ID_MAX == self.client.node else None
+        )
 
     def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
         """Group sorted keys by the cached range that holds them. Return an empty list if any key's range is

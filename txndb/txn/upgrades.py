@@ -44,7 +44,8 @@ class UpgradeTracker:
     def choose_lock(self, keys: Sequence[bytes], requested: Lock) -> Lock:
         """Note that keys are about to be read, and return the lock to take on them."""
         if requested >= Lock.EXCLUSIVE:
-            self.note_writes(keys)
+            if self._shared_reads:
+                self.note_writes(keys)
             return requested
         self.note_reads(keys)
         if self._expected_writes and not self._expected_writes.isdisjoint(keys):

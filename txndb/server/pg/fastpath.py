@@ -63,6 +63,8 @@ class FastPath:
         """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
         self._shape: Shape | None = None
+        self._confirmation = b""
+        """BindComplete, and the response to Describe if the client sent one."""
 
     def start(self, *, may_batch: bool) -> None:
         """Route the statement at the head of the queue, and start it if it takes a shortcut.
@@ -121,6 +123,9 @@ class FastPath:
         ):
             return Route.GENERAL
         params, self._shape = decoded
+        self._confirmation = backend.BIND_COMPLETE
+        if count == 4:
+            self._confirmation += backend.NO_DATA if self._shape is None else self._shape.description
         self._message_count = count
         self._max_rows = execute.max_rows
         return Pending(route, source, params, statement.prepared, execute.max_rows)
@@ -138,51 +143,44 @@ class FastPath:
             self._stream.resume()
 
     def _answer(self, result: Result) -> None:
-        answer = self._quick_answer(result)
-        if answer is None:
+        rows = b"" if result.columns is None else self._quick_rows(result)
+        if rows is None:
             self.for_task = result
             return
         self.take_messages()
         try:
-            self._finish(answer)
+            self._finish(rows + backend.command_complete(result.tag))
         except Exception:
             log.exception("closing a client connection: could not send the result of its statement")
             self._stream.hang_up()
 
-    def _quick_answer(self, result: Result) -> bytes | None:
-        """Return the encoded result, or None if encoding fails or may take long. The task then does it."""
-        complete = backend.command_complete(result.tag)
-        if result.columns is None:
-            return complete
+    def _quick_rows(self, result: Result) -> bytes | None:
+        """Return the encoded rows, or None if encoding fails or may take long. The task then does it."""
+        assert result.columns is not None
         try:
             shape = (
                 self._shape
                 if self._message_count > 1
                 else self._codecs.shape(result.columns, (), self._session)
             )
-            if shape is None or not shape.is_quick(result.rows):
+            if shape is None or (shape.has_structure and not shape.is_quick(result.rows)):
                 return None
             rows = shape.encode(result.rows)
         except Exception:  # noqa: BLE001 - see the docstring
             return None
-        return rows + complete if self._message_count > 1 else shape.description + rows + complete
+        return rows if self._message_count > 1 else shape.description + rows
 
     def take_messages(self) -> None:
         """Remove the messages of the statement from the queue, and confirm its Bind."""
         queue = self._stream.queue
         first = queue.popleft()
         if type(first) is frontend.Bind:
-            for _ in range(self._message_count - 1):
-                queue.popleft()
+            if self._message_count == 4:
+                queue.popleft()  # Describe
+            queue.popleft()  # Execute
+            queue.popleft()  # Sync
             self._portals[""] = self._statements[first.statement], first.result_formats
-            self._confirm_bind()
-
-    def _confirm_bind(self) -> None:
-        """Queue BindComplete, and the response to Describe if the client sent one."""
-        out = self._stream.out
-        out.append(backend.BIND_COMPLETE)
-        if self._message_count == 4:
-            out.append(backend.NO_DATA if self._shape is None else self._shape.description)
+            self._stream.out.append(self._confirmation)
 
     def describe(self, result: Result) -> Shape | None:
         """Return the row description and encoder for a result, or None if it has no columns.
@@ -207,7 +205,7 @@ class FastPath:
             return
         count = self._message_count
         if count > 1:
-            self._confirm_bind()
+            self._stream.out.append(self._confirmation)
         try:
             answer = outcome if isinstance(outcome, Exception) else self._encode(outcome)
         except Exception as error:  # noqa: BLE001 - it fails the statement

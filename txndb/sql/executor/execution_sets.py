@@ -28,6 +28,7 @@ from txndb.sql.executor.writes.absent_keys import lock_absent_keys
 from txndb.sql.executor.writes.writer import txn_of
 from txndb.sql.plan.expr import is_volatile
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
+from txndb.txn.coordinator import Transaction
 
 EXECUTION_WORK: Final = 32
 """The cost of one execution, counted in rows of an ordinary operator."""
@@ -114,9 +115,8 @@ class ExecutionSet:
         x = self._x
         assert plan.first_keys is not None
         view = cast(KeyedView, x.view)
-        runs = [
-            KeyedRun(plan, params, x.env, x.work.block, x.txn, view, x.work) for params in self._parameters
-        ]
+        txn = cast(Transaction, x.txn)
+        runs = [KeyedRun(plan, params, x.env, x.work.block, txn, view, x.work) for params in self._parameters]
         keys = []
         with self._announced_draws():
             for run in runs:

@@ -18,7 +18,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeVar
 
 from txndb.errors import (
@@ -33,7 +33,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.api import Notice
 from txndb.sql.session.configuration.timeouts import Bound
-from txndb.sql.session.planning.source import Source
+from txndb.sql.session.planning.source import AdmittedPlan, Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.match_time import WORKER
@@ -71,6 +71,8 @@ class Guard:
         """The start and end times of the latest statement."""
         self._wait_notice: Notice | None = None
         self._wait_notice_until_us = 0
+        self.admitted_plans: dict[Hashable, AdmittedPlan] = {}
+        """What `AtOnce` has decided in the current transaction. Any work in a task may outdate it, and so clears it."""
         self.after_interrupt: Callable[[], None] | None = None
         """Called once, when the next request begins. An interrupted statement has released what it held by then."""
 
@@ -155,6 +157,7 @@ class Guard:
         - `ends` means that `work` is part of ending a transaction, so it never waits in the admission queue.
         - `is_endless` exempts a replication command from the timeouts.
         """
+        self.admitted_plans.clear()
         pending_error = self._pending_cancel
         self._pending_cancel = None
         if not (since_s or is_continuation):

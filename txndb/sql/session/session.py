@@ -403,7 +403,7 @@ class Session:
                 pending.source, pending.params, block, self.to_client.for_general_executor()
             )
         await block.catalog_use.confirm_lease()
-        return keyed_result(pending.source, keyed, outcome)
+        return keyed_result(pending.source, keyed.executable, outcome)
 
     def dispatch(
         self, source: Source, params: Sequence[Datum], block: Block | None, pending: Pending | None = None

@@ -147,7 +147,8 @@ class Locker:
             return None
         self.record_spans(descriptor, granted.token, zip(keys + existence_keys, repeat(None)))
         self.record_mode(granted.token, locked_keys, mode)
-        self.record_version(granted.newest)
+        if granted.newest > self.newest_locked:
+            self.record_version(granted.newest)
         cache.add(zip(locked_keys, granted.values, strict=True), granted.newest)
         if existence_keys:
             self.record_mode(granted.token, existence_keys, SHARED)

@@ -71,8 +71,11 @@ class KeyAccess(Bindings, Protocol):
     new_rows: Rows | None
     """The rows of an INSERT, which are computed only once, because they may have random keys or draw from sequences."""
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
-        """Read keys as a query without a locking clause does at the statement's isolation level."""
+    def read(self, keys: list[bytes], index: IndexInfo, *, is_only_read: bool = False) -> Steps[Values]:
+        """Read keys as a query without a locking clause does at the statement's isolation level.
+
+        `is_only_read` promises that the statement reads and locks nothing else, so that it need not keep a snapshot.
+        """
 
     def scan(self, span: Span, options: ScanOptions) -> Steps[list[bytes]]:
         """Like `read`, for the first values of a span. Only a plan that cannot be batched calls this."""

@@ -94,21 +94,18 @@ def _dml(
     *,
     may_be_batched: bool,
 ) -> KeyedPlan:
-    source = rows.compile(modify.input)
-    if rows.reads_span:
-        raise UnsupportedPlanError
     first_keys = _key_of_row(modify.input) if isinstance(modify.input, LockedPoint) else None
     if isinstance(root, ph.InsertPlan):
-        writes = KeyedWrites(catalog, uses, modify, source, None)
+        writes = KeyedWrites(catalog, uses, modify, rows, None)
         run = writes.insert if root.conflict is None else writes.upsert
-        if rows.scan_target is not None:  # A restart at READ COMMITTED would have to compute the rows again.
-            raise UnsupportedPlanError
         first_keys = writes.new_keys
     elif isinstance(root, ph.UpdatePlan):
         changed_columns = modify.dml.assigned | {position for position, _ in root.generated}
-        run = KeyedWrites(catalog, uses, modify, source, changed_columns).update
+        run = KeyedWrites(catalog, uses, modify, rows, changed_columns).update
     else:
-        run = KeyedWrites(catalog, uses, modify, source, set()).delete
+        run = KeyedWrites(catalog, uses, modify, rows, set()).delete
+    if rows.reads_span:
+        raise UnsupportedPlanError
     return KeyedPlan(run, rows.scan_target, may_be_batched, modify.target.writer, first_keys)
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import chain, islice
-from typing import Final
+from typing import Final, cast
 
 from txndb.encoding.keys import index_span_of
 from txndb.encoding.rows import join_rows
+from txndb.errors import InternalError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.executor.by_key.access import (
     IndexInfo,
@@ -46,6 +48,12 @@ def index_info(table: TableDesc, index: IndexCodec, upgrades: UpgradeHistory | N
     return IndexInfo(table, cached_span, index.primary, upgrades)
 
 
+def _at_hand(rows: Rows) -> Steps[Rows]:
+    """Return rows without a pause."""
+    yield from ()
+    return rows
+
+
 class RowsCompiler:
     """Compiles one tree of operators, which reads at most the table `codec`."""
 
@@ -58,8 +66,8 @@ class RowsCompiler:
     def compile(self, operator: Operator) -> RowsFunction:
         """Return the function of an operator, or raise `UnsupportedPlanError`."""
         match operator:
-            case Constant():
-                return self._constant(operator)
+            case Constant(make=make):
+                return lambda access: _at_hand(make((), access.params, access.env))
             case Project(input=PointScan() as point) if not point.lock:
                 return self._row(point, operator.make)
             case Project(input=source, make=transform) | Filter(input=source, keep=transform):
@@ -87,12 +95,21 @@ class RowsCompiler:
         self.scan_target = scan.bounds.target
         return index_info(self._codec.table, scan.bounds.index, upgrades)
 
-    def _constant(self, operator: Constant) -> RowsFunction:
-        make = operator.make
+    def compile_values(self, operator: Operator) -> Callable[[KeyAccess], Rows]:
+        """Return a plain function for an operator that reads no table, and so never pauses."""
+        if isinstance(operator, Constant):
+            make = operator.make
+            return lambda access: make((), access.params, access.env)
+        rows_of = self.compile(operator)
+        if self.scan_target is not None:  # A restart at READ COMMITTED would have to compute the rows again.
+            raise UnsupportedPlanError
 
-        def make_rows(access: KeyAccess) -> Steps[Rows]:
-            yield from ()  # It never pauses.
-            return make((), access.params, access.env)
+        def make_rows(access: KeyAccess) -> Rows:
+            try:
+                next(rows_of(access))
+            except StopIteration as end:
+                return cast(Rows, end.value)
+            raise InternalError("the rows of an INSERT by key need a stored value")
 
         return make_rows
 
@@ -135,15 +152,16 @@ class RowsCompiler:
 
     def _row(self, scan: PointScan, project: Batch | None = None) -> RowsFunction:
         index = self._index(scan, scan.upgrades)
-        key_of = scan.bounds.key
+        key_values = scan.bounds.values
+        encode_key = scan.bounds.encode
         decode = scan.decode
         keep = scan.keep
 
         def read_row(access: KeyAccess) -> Steps[Rows]:
-            key = key_of((), access.params, access.env)
-            if key is None:
+            values = key_values((), access.params, access.env)
+            if None in values:
                 return []
-            (value,) = yield from access.read([key], index)
+            (value,) = yield from access.read([encode_key(values)], index, is_only_read=True)
             if value is None:
                 return []
             rows = [decode(value)]
@@ -157,11 +175,12 @@ class RowsCompiler:
         scan = operator.scan
         self.scan_target = scan.bounds.target
         row = LockedRow(scan.lock, scan.decode, scan.keep, operator.program, scan.upgrades)
-        key_of = scan.bounds.key
+        key_values = scan.bounds.values
+        encode_key = scan.bounds.encode
 
         def lock_row(access: KeyAccess) -> Steps[Rows]:
-            key = key_of((), access.params, access.env)
-            return [] if key is None else (yield from access.lock_row(key, row))
+            values = key_values((), access.params, access.env)
+            return _at_hand([]) if None in values else access.lock_row(encode_key(values), row)
 
         return lock_row
 

@@ -19,6 +19,8 @@ from functools import partial
 from operator import is_, is_not
 from typing import Any, NoReturn, cast
 
+import msgspec
+
 from txndb.errors import ConcurrentUpdateError
 from txndb.primitives.datum import Datum
 from txndb.sql.bridge import is_bridged
@@ -57,57 +59,29 @@ _exists = partial(is_not, None)
 _is_absent = partial(is_, None)
 
 
-class KeyedRun:
+class KeyedRun(msgspec.Struct, eq=False):
     """One execution of a `KeyedPlan`. It is the `KeyAccess` of the plan's function."""
 
-    __slots__ = (
-        "_block",
-        "_fetch",
-        "_fetched",
-        "_lock_mark",
-        "_plan",
-        "_steps",
-        "_txn",
-        "_view",
-        "_work",
-        "env",
-        "error",
-        "existing_keys",
-        "new_rows",
-        "params",
-    )
-
-    def __init__(
-        self,
-        plan: KeyedPlan,
-        params: Sequence[Datum],
-        env: EvalContext,
-        block: SessionTransaction,
-        txn: Txn | None,
-        view: KeyedView | None,
-        work: StatementState | None = None,
-    ) -> None:
-        """`view` is the statement's view, or None at READ COMMITTED if it has no snapshot yet. `work` has the
-        statements that must learn of this one's writes.
-        """
-        self._plan = plan
-        self.params = params
-        self.env = env
-        self.new_rows: Rows | None = None
-        self.error: Exception | None = None
-        """The exception that the function has raised. If `finish` gives up, it must reach `leave_shortcut`."""
-        self.existing_keys: dict[bytes, bytes] | None = None
-        """The result of `lock_absent_keys`, if the caller has run that for the new rows of DO NOTHING."""
-        self._block = block
-        self._txn: Transaction = txn  # type: ignore[assignment]
-        """None for a snapshot, in which no function that locks is run."""
-        self._view = view
-        self._work = work
-        self._steps: Steps[Outcome] | None = None
-        """The function, while it pauses. It has yielded `_fetch`, and continues with that call's result, `_fetched`."""
-        self._fetch: Callable[[], Awaitable[Any]] | None = None
-        self._fetched: object = None
-        self._lock_mark: LockMark | None = None
+    _plan: KeyedPlan
+    params: Sequence[Datum]
+    env: EvalContext
+    _block: SessionTransaction
+    _txn: Transaction
+    """None for a snapshot, in which no function that locks is run."""
+    _view: KeyedView | None
+    """The statement's view, or None at READ COMMITTED if it has no snapshot yet."""
+    _work: StatementState | None = None
+    """The statements that must learn of this one's writes."""
+    new_rows: Rows | None = None
+    error: Exception | None = None
+    """The exception that the function has raised. If `finish` gives up, it must reach `leave_shortcut`."""
+    existing_keys: dict[bytes, bytes] | None = None
+    """The result of `lock_absent_keys`, if the caller has run that for the new rows of DO NOTHING."""
+    _steps: Steps[Outcome] | None = None
+    """The function, while it pauses. It has yielded `_fetch`, and continues with that call's result, `_fetched`."""
+    _fetch: Callable[[], Awaitable[Any]] | None = None
+    _fetched: object = None
+    _lock_mark: LockMark | None = None
 
     # --- running
 
@@ -171,16 +145,18 @@ class KeyedRun:
 
     # --- reads without a locking clause
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
+    def read(self, keys: list[bytes], index: IndexInfo, *, is_only_read: bool = False) -> Steps[Values]:
         if index.cached_span is not None:
             return self._read_reference(keys, index, self._view)
-        view = self._view or self._statement_view()
-        if view is self._txn and index.upgrades is not None:
+        view = self._view
+        if view is None:
+            if is_only_read and (values := self._txn.get_committed_at_once(keys)):
+                return values
+            view = self._view = StatementView(self._txn)
+        elif view is self._txn and index.upgrades is not None:
             index.upgrades.before_read(self._txn.attempt.upgrades, keys[0])
-        values = view.get_at_once(keys)
-        if values is None:
-            values = yield partial(view.get, keys, Lock.NONE)
-        return values
+        reader = view.snapshot if isinstance(view, StatementView) else view
+        return reader.get_at_once(keys) or (yield partial(reader.get, keys, Lock.NONE))
 
     def _read_reference(self, keys: list[bytes], index: IndexInfo, view: ReadView | None) -> Values:
         """Read a reference table from the node's cache. Without a snapshot, the catalog lease alone keeps it valid."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import msgspec
+
 from txndb.resources.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql.binder.modify.fk_relations import tested_columns
 from txndb.sql.catalog.descriptors import ForeignKeyDesc
@@ -14,11 +16,10 @@ from txndb.sql.executor.by_key.access import (
     KeyAccess,
     NeedsExecutorError,
     Outcome,
-    RowsFunction,
     Steps,
     UnsupportedPlanError,
 )
-from txndb.sql.executor.by_key.rows import KEYS_MAX, index_info
+from txndb.sql.executor.by_key.rows import KEYS_MAX, RowsCompiler, index_info
 from txndb.sql.executor.codegen import Row, Rows
 from txndb.sql.executor.constraints.foreign_keys import Reference, reference_of
 from txndb.sql.executor.deferred import PendingCheck
@@ -45,14 +46,11 @@ class _ForeignKey(NamedTuple):
     parent: IndexInfo
 
 
-class _Checks:
+class _Checks(msgspec.Struct):
     """The checks of foreign keys that one execution needs."""
 
-    __slots__ = ("deferred", "parents")
-
-    def __init__(self) -> None:
-        self.parents: dict[bytes, IndexInfo] = {}
-        self.deferred: list[PendingCheck] = []
+    parents: dict[bytes, IndexInfo] = {}
+    deferred: list[PendingCheck] = []
 
 
 class KeyedWrites:
@@ -63,11 +61,14 @@ class KeyedWrites:
         catalog: Catalog,
         uses: frozenset[LookupKey],
         modify: ModifyTable,
-        source: RowsFunction,
+        rows: RowsCompiler,
         changed_columns: set[int] | None,
     ) -> None:
         """`changed_columns` are those that an UPDATE assigns or generates, or None if the statement inserts."""
-        self._source = source
+        if changed_columns is None:
+            self._values = rows.compile_values(modify.input)
+        else:
+            self._source = rows.compile(modify.input)
         self._dml = modify.dml
         self._target = target = modify.target
         self._codec = target.codec
@@ -90,21 +91,18 @@ class KeyedWrites:
 
     # --- statements
 
-    def _new_rows(self, access: KeyAccess) -> Steps[Rows]:
+    def _new_rows(self, access: KeyAccess) -> Rows:
         """Return the checked rows of an INSERT."""
         if access.new_rows is None:
-            rows = yield from self._source(access)
-            access.new_rows = self._completed(rows, access)
+            access.new_rows = self._completed(self._values(access), access)
         return access.new_rows
 
     def new_keys(self, access: KeyAccess) -> list[bytes]:
         """Return the unique keys of the rows of an INSERT."""
-        next(self._new_rows(access), None)
-        assert access.new_rows is not None, "the rows of an INSERT by key need no stored values"
-        return self._target.unique_keys(access.new_rows)
+        return self._target.unique_keys(self._new_rows(access))
 
     def insert(self, access: KeyAccess) -> Steps[Outcome]:
-        rows = yield from self._new_rows(access)
+        rows = self._new_rows(access)
         codec = self._codec
         row_keys = codec.primary.unique_keys(rows)
         writes: Writes = dict(zip(row_keys, map(codec.encode, rows), strict=True))
@@ -120,7 +118,7 @@ class KeyedWrites:
         conflict = self._dml.conflict
         assert conflict is not None
         codec = self._codec
-        rows = yield from self._new_rows(access)
+        rows = self._new_rows(access)
         writes: Writes = {}
         checks = _Checks()
         changes: list[tuple[Rows, Rows]] = []
@@ -169,7 +167,8 @@ class KeyedWrites:
             checks = self._checks(access, old_rows, new_rows, _Checks())
             yield from _claim_absent(access, locked, wanted, checks, writes)
             outcome.deferred_checks = checks.deferred
-        outcome.rows = self._returned(returned, access)
+        if self._dml.returning is not None:
+            outcome.rows = self._returned(returned, access)
         return outcome
 
     def delete(self, access: KeyAccess) -> Steps[Outcome]:

@@ -334,16 +334,13 @@ class CatalogUse:
         self._obstacle = None
         if lease.catalog is not self.base:
             return False
-        if lease.no_wound:
-            return self._admit(lease, uses, plan)
-        if uses not in lease.planned:
-            if not lease.may_use(uses):
-                return False
-            lease.planned[uses] = lease.catalog
-        return True
-
-    def _admit(self, lease: CatalogLease, uses: Keys, plan: Plan | None) -> bool:
-        """Do the same for a no-wound transaction, which waits for metadata locks and renewals (rules Y5 and Y8)."""
+        if not lease.no_wound:
+            if uses not in lease.planned:
+                if not lease.may_use(uses):
+                    return False
+                lease.planned[uses] = lease.catalog
+            return True
+        # A no-wound transaction waits for metadata locks and renewals (rules Y5 and Y8).
         may_write = plan is not None and (plan.locks or plan.may_write or plan.has_effects)
         if uses not in lease.planned:
             if not lease.may_use(uses) or lease.has_run_out():

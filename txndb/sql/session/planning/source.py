@@ -23,6 +23,7 @@ from txndb.primitives.datum import Datum
 from txndb.resources.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.scalar.variables import Variables
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.large_values import LONG_INPUT_LENGTH, must_be_interruptible
 from txndb.sql.parse import ast
@@ -45,6 +46,15 @@ _LITERAL_OIDS = {kind: type_.oid if type_ else 0 for kind, type_ in _LITERAL_TYP
 
 NORMALIZED_CHARS: Final = 2048
 """The longest text whose normalized form is cached."""
+
+
+class AdmittedPlan(msgspec.Struct, frozen=True, eq=False):
+    """A statement's plan by key, which its session and transaction may run in `catalog`."""
+
+    catalog: Catalog
+    executable: Executable
+    statement_id: int
+    """The label of the statement's locks."""
 
 
 class Source(msgspec.Struct, eq=False):

@@ -20,7 +20,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from txndb.errors import LockTimeoutError
 from txndb.primitives.datum import Datum
-from txndb.sql.executor.by_key.run import KeyedView
+from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
@@ -37,6 +37,7 @@ from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
 from txndb.sql.session.shared.shortcut_exits import Shortcut
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.undo import StatementMark
+from txndb.txn.coordinator import Transaction
 
 T = TypeVar("T")
 Work = Callable[[ExecContext], Coroutine[Any, Any, T]]
@@ -129,7 +130,11 @@ class Execution:
         if chosen is None:
             return await self.run(self.executable.run)
         view = cast(KeyedView, x.view)
-        keyed = KeyedExecution(self.transactions.context, self.block, chosen, x.params, view, x.work)
+        assert chosen.by_key is not None
+        context = self.transactions.context
+        txn = cast(Transaction, self.block.txn)
+        run = KeyedRun(chosen.by_key, x.params, context.env, self.block, txn, view, x.work)
+        keyed = KeyedExecution(context, chosen, run, StatementMark(context, chosen.plan))
         try:
             outcome = keyed.call() or await keyed.finish()
             return await self.run(self.executable.run) if outcome is None else (outcome.count, outcome.rows)

@@ -6,15 +6,15 @@ again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from txndb.primitives.datum import Datum
+import msgspec
+
 from txndb.sql.bridge import interruptible
 from txndb.sql.executor.by_key.access import NeedsExecutorError, Outcome
-from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
-from txndb.sql.executor.context import StatementState
+from txndb.sql.executor.by_key.run import KeyedRun
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.sequences.functions import DrawNeededError
 from txndb.sql.large_values import CHARGED, PAUSING, Pausing
@@ -49,29 +49,18 @@ def without_pauses(context: SessionContext, work: Callable[[], T]) -> T:
         PAUSING.reset(pausing)
 
 
-class KeyedExecution:
+class KeyedExecution(msgspec.Struct, eq=False):
     """Call `call`, then `finish` if that returns None, and release `mark` after the statement has ended either way."""
 
-    __slots__ = ("_context", "_run", "call", "executable", "mark")
+    _context: SessionContext
+    executable: Executable
+    _run: KeyedRun
+    mark: StatementMark
 
-    def __init__(
-        self,
-        context: SessionContext,
-        block: Block,
-        executable: Executable,
-        values: Sequence[Datum],
-        view: KeyedView | None,
-        work: StatementState | None = None,
-    ) -> None:
-        assert executable.by_key is not None
-        self._context = context
-        self.executable = executable
-        self._run = KeyedRun(executable.by_key, values, context.env, block, block.txn, view, work)
-        self.mark = StatementMark(context, executable.plan)
-        self.call: Callable[[], Outcome | None] = self._run.call
-        """Runs the statement for as long as that needs no request and no wait."""
-        if executable.handles_large_values:
-            self.call = partial(without_pauses, context, self.call)
+    def call(self) -> Outcome | None:
+        """Run the statement for as long as that needs no request and no wait."""
+        run = self._run
+        return without_pauses(self._context, run.call) if self.executable.handles_large_values else run.call()
 
     async def finish(self) -> Outcome | None:
         """Run the statement to its end. Return None if the general executor has to run it from the start."""

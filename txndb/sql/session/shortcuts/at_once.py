@@ -5,17 +5,21 @@ releasing a savepoint. Such a statement needs no task and no timer, because noth
 key that does have to wait is continued by `Session.resume`, under the session's `Guard`.
 
 On a saturated node, a statement by key first waits in the admission queue, and then runs in the scheduler's call.
+
+A statement's plan is found and admitted once for as long as its transaction runs only such statements by key, since
+they change no setting, role, cursor or transaction mode. What other sessions can change is checked every time: the
+catalog lease, metadata locks and wounds.
 """
 
 from __future__ import annotations
 
-from typing import cast
+from typing import Final, cast
 
 from txndb.errors import TxndbError
 from txndb.resources.scheduler import IS_ROUTED
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.by_key.access import Outcome
-from txndb.sql.executor.by_key.run import KeyedView
+from txndb.sql.executor.by_key.run import KeyedRun, KeyedView
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
@@ -25,13 +29,17 @@ from txndb.sql.session.blocks.block_state import ReadMode
 from txndb.sql.session.ending import end_statement, leave_shortcut
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner, columns_of, may_run
-from txndb.sql.session.planning.source import Source
+from txndb.sql.session.planning.source import AdmittedPlan, Source
 from txndb.sql.session.running.execution import begin_locking
-from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key
+from txndb.sql.session.running.keyed import KeyedExecution, may_run_by_key, without_pauses
 from txndb.sql.session.shared.shortcut_exits import Shortcut
 from txndb.sql.session.shortcuts.pending import Pending, Stage
 from txndb.sql.session.shortcuts.routing import STEPS_OF_BLOCK
 from txndb.sql.session.transactions import Transactions
+from txndb.sql.session.undo import StatementMark
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+ADMITTED_PLANS_MAX: Final = 64
 
 
 class AtOnce:
@@ -57,6 +65,7 @@ class AtOnce:
             if pending.prepared is not None and (queries.portals or queries.cursors):
                 queries.close_portal("")
             if block is None or type(source.node) in STEPS_OF_BLOCK:
+                guard.admitted_plans.clear()
                 result = self._run_step(source, block)
             else:
                 result = self._run_by_key(pending, block)
@@ -88,9 +97,8 @@ class AtOnce:
             return None
         return catalog, executable
 
-    def _run_by_key(self, pending: Pending, block: Block) -> Result | None:
-        source = pending.source
-        context = self._context
+    def _admit(self, source: Source, block: Block) -> AdmittedPlan | None:
+        """Find the plan of a statement, and add its look-ups to `block`. Return None if it needs a task."""
         planned = self.plan_by_key(source, block)
         if planned is None:
             return None
@@ -98,13 +106,40 @@ class AtOnce:
         catalog_use = block.catalog_use
         if catalog_use.catalog is None and catalog_use.start_at_once() is not catalog:
             return None
+        if not may_run(executable, block):
+            return None
+        info = self._context.info
+        statement_id = self._services.statements.id_of(info.role_id, info.database_id, source.text)
+        return AdmittedPlan(catalog, executable, statement_id)
+
+    def _run_by_key(self, pending: Pending, block: Block) -> Result | None:
+        source = pending.source
+        context = self._context
+        catalog_use = block.catalog_use
+        admitted_plans = self._guard.admitted_plans
+        # Each simple query has a new source, which its text and the types of its literals describe unless it is folded.
+        name = source if pending.prepared or source.folded else (source.text, source.kinds)
+        known = admitted_plans.get(name)
+        if known is not None and not (
+            known.catalog is catalog_use.catalog
+            and catalog_use.may_use(known.executable.uses, known.executable.plan)
+        ):
+            return None
+        admitted = known or self._admit(source, block)
+        if admitted is None:
+            return None
+        executable = admitted.executable
         queries = self._transactions.queries
         if not executable.read_only and (queries.cursors or queries.portals):
             return None
-        if not may_run(executable, block):
-            return None
-        context.begin_statement(block, catalog, self._guard.began_us)
-        context.label_locks(block, source.text)
+        if admitted_plans and context.functions.catalog.stamp is admitted.catalog.stamp:
+            # An earlier statement has given SQL functions this transaction and its catalog.
+            context.env.statement_time_us = self._guard.began_us - UNIX_EPOCH_US
+            admitted.catalog.name_types()
+        else:
+            context.begin_statement(block, admitted.catalog, self._guard.began_us)
+        if block.txn is not None:
+            block.txn.waits.statement_id = admitted.statement_id
         view: KeyedView | None = None
         chosen: Executable | None = executable
         try:
@@ -116,7 +151,7 @@ class AtOnce:
             if executable.has_variants:
                 locks_reads = view is not None and view is block.txn
                 chosen = executable.keyed_variant(values, context.env, locks_reads=locks_reads)
-            if not executable.read_only:
+            if known is None and not executable.read_only:
                 begin_locking(block, executable)
         except TxndbError as error:
             leave_shortcut(context, Shortcut.BY_KEY, error)
@@ -126,14 +161,22 @@ class AtOnce:
         if IS_ROUTED.get() is not context.flow.is_routed:
             IS_ROUTED.set(context.flow.is_routed)
         source.plan = executable.plan
-        keyed = KeyedExecution(context, block, chosen, values, view)
-        pending.mark = keyed.mark
-        if (outcome := keyed.call()) is None:
-            pending.keyed = keyed
+        run = KeyedRun(chosen.by_key, values, context.env, block, block.txn, view)  # type: ignore[arg-type]
+        notice_count = len(context.notices)
+        if chosen.plan.has_effects:
+            pending.mark = StatementMark(context, chosen.plan)
+        outcome = without_pauses(context, run.call) if chosen.handles_large_values else run.call()
+        if outcome is None:
+            if pending.mark is None:  # Without sequences, only a statement that goes on needs a mark.
+                pending.mark = StatementMark(context, chosen.plan)
+                pending.mark.notice_count = notice_count
+            pending.keyed = KeyedExecution(context, chosen, run, pending.mark)
             pending.stage = Stage.ADMITTED
             return None
         catalog_use.check_lease()
-        return keyed_result(source, keyed, outcome)
+        if known is None and len(admitted_plans) < ADMITTED_PLANS_MAX and not executable.reads_catalog:
+            admitted_plans[name] = admitted
+        return keyed_result(source, chosen, outcome)
 
     def _run_step(self, source: Source, block: Block | None) -> Result | None:
         """Run BEGIN, SAVEPOINT or RELEASE. One that fails has had no effect, and fails again on the general route."""
@@ -160,10 +203,11 @@ class AtOnce:
         return None
 
 
-def keyed_result(source: Source, keyed: KeyedExecution, outcome: Outcome) -> Result:
-    executable = keyed.executable
+def keyed_result(source: Source, executable: Executable, outcome: Outcome) -> Result:
     return Result(
         command_tag(executable.kind, outcome.count),
-        source.described_columns or executable.infos or columns_of(executable),
+        source.described_columns
+        or executable.infos
+        or (None if executable.output is None else columns_of(executable)),
         outcome.rows,
     )

@@ -216,7 +216,7 @@ class BatchedStatement:
             values.append(value)
         return values
 
-    def read(self, keys: list[bytes], index: IndexInfo) -> Steps[Values]:
+    def read(self, keys: list[bytes], index: IndexInfo, *, is_only_read: bool = False) -> Steps[Values]:
         return self._values(keys, Lock.SHARED)
 
     def scan(self, span: Span, options: ScanOptions) -> NoReturn:
