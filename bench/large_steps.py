@@ -20,8 +20,10 @@ from support.processor import main_thread_ms, processor_ms
 SAMPLE_S = 0.03
 QUIET_S = 0.5
 QUIET_SHARE = 0.05
-"""A server has finished its background work when it uses less than this share of a core for `QUIET_S`."""
+"""A server is quiet when it uses less than this share of a core for `QUIET_S`."""
 SETTLE_S_MAX = 120
+LULL_S = 5.0
+"""After a bulk write, a node may be quiet for this long before it compacts or analyzes."""
 
 
 class Step(NamedTuple):
@@ -164,6 +166,22 @@ def _longest_stall_s(url: str, node_pid: int | None, finished: Event) -> float:
     return longest_ms / 1000
 
 
+def _background_ms(pids: list[int], lull_s: float) -> Iterator[float]:
+    """Yield the processor time of each period until a server has been quiet for `lull_s`.
+
+    Of the quiet periods in a row, only the first counts, because it may have the end of the work.
+    """
+    quiet_s = 0.0
+    for _ in range(int(SETTLE_S_MAX / QUIET_S)):
+        earlier_ms = processor_ms(pids)
+        time.sleep(QUIET_S)
+        used_ms = processor_ms(pids) - earlier_ms
+        quiet_s = quiet_s + QUIET_S if used_ms < 1000 * QUIET_S * QUIET_SHARE else 0.0
+        yield used_ms if quiet_s <= QUIET_S else 0.0
+        if quiet_s >= lull_s:
+            return
+
+
 def measure(url: str, node_pid: int | None, step: Step, width: int) -> Measurement:
     """Run a step, with the background work that follows it. `node_pid` is None for PostgreSQL.
 
@@ -189,12 +207,11 @@ def measure(url: str, node_pid: int | None, step: Step, width: int) -> Measureme
         running = [pool.submit(execute, connection, step, width) for connection in connections]
         while wait(running, timeout=SAMPLE_S).not_done:
             peak_mb = max(peak_mb, resident_mb())
-        for _ in range(int(SETTLE_S_MAX / QUIET_S)):
-            earlier_ms = processor_ms(pids)
-            time.sleep(QUIET_S)
+        used_ms = processor_ms(pids) - began_ms
+        may_defer_work = node_pid is not None and not step.name.startswith(("query", "value"))
+        for background_ms in _background_ms(pids, LULL_S if may_defer_work else QUIET_S):
+            used_ms += background_ms
             peak_mb = max(peak_mb, resident_mb())
-            if processor_ms(pids) - earlier_ms < 1000 * QUIET_S * QUIET_SHARE:
-                break
         finished.set()
         error = max(statement.result() for statement in running)
-        return Measurement((processor_ms(pids) - began_ms) / 1000, peak_mb, stall.result(), error)
+        return Measurement(used_ms / 1000, peak_mb, stall.result(), error)
