@@ -33,8 +33,8 @@ def test_importing_the_server_does_not_import_the_driver() -> None:
 
 
 def test_readme_python_example_transfers_money_between_two_accounts() -> None:
-    """Run the README's first Python example against an embedded database."""
-    block = README.read_text("utf-8").split("```python\n")[1].split("```")[0]
+    """Run the README's last Python example against an embedded database."""
+    block = README.read_text("utf-8").split("```python\n")[-1].split("```")[0]
     program = block.replace('txndb.connect("txndb://127.0.0.1:7432/defaultdb")', "database.clone()")
     connection = txndb.connect()
     try:

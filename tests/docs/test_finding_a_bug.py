@@ -18,6 +18,7 @@ FIXED = re.sub(r"\(balance,\) = .*\n", FIX, BUGGY)
 REPEAT = 'repeat with: pytest "test_it.py::test_transfers" --txndb-seed=1'
 TUTORIAL_STEPS = {
     "lost update": (BUGGY, ["the invariant failed", "and 0 faults.\n", REPEAT]),
+    "README": (python_blocks("../README.md")[1], ["the invariant failed", "and 0 faults.\n"]),
     "fixed": (FIXED, ["1 passed in"]),
     "unsorted": (FIXED.replace("sorted", ""), ["deadlock detected"]),
     "two commits": (FIXED.replace("conn.commit()", "    conn.commit()"), ["the invariant failed"]),
