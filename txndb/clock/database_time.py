@@ -59,9 +59,8 @@ class DatabaseTime:
         wall_us = source.wall_us()
         monotonic_us = source.monotonic_us()
         if -JITTER_US <= wall_us - monotonic_us - self._difference_us <= JITTER_US:
-            self._checked_us = (
-                monotonic_us  # Every statement comes here several times, so this saves the call below.
-            )
+            # Every statement comes here several times, so this saves the call below.
+            self._checked_us = monotonic_us
             now_us = wall_us + self.offset_us
         else:
             now_us = self.unconfirmed_us()
