@@ -371,6 +371,7 @@ class CallStack:
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())
         self.commits += commit
         self.block = transactions.open_implicit()
+        self.session.guard.restart_transaction_timeout()
         wait(self.block.catalog_use.expect_write())
         self.context.exec_context(self.block, self.catalog(), ())
         queries.cursors |= going_on

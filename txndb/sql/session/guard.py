@@ -32,7 +32,7 @@ from txndb.errors import (
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.large_values import CHARGED
 from txndb.sql.session.api import Notice
-from txndb.sql.session.configuration.timeouts import Bound
+from txndb.sql.session.configuration.timeouts import Bound, Timeouts
 from txndb.sql.session.planning.source import AdmittedPlan, Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.transactions import Transactions
@@ -66,6 +66,9 @@ class Guard:
         self._interrupt_taskless: Callable[[TxndbError], None] | None = None
         """The function that interrupts a statement without a task, which is in a batch or the admission queue."""
         self._taskless_timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timed_since: tuple[float, Timeouts]
+        """While there is a `_timer`, the loop time and the settings with which its statement began."""
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
@@ -185,9 +188,8 @@ class Guard:
             CHARGED.set(results)
             WORKER.set(self._context.services.search_worker)
         timeouts = self._context.timeouts
-        timer = None
         if (timeouts.statement_s or timeouts.transaction_s) and not is_endless:
-            timer = self._start_timer(since_s)
+            self._start_timer(since_s)
         try:
             if is_behind and not must_wait and not self._has_started():
                 # If the BEGIN and ROLLBACK around a refusal were charged, retries would starve their tenant.
@@ -212,8 +214,9 @@ class Guard:
             self._wait_notice = None
             self._context.info.blocking = None
             self.ended_us = self._wall_us()
-            if timer is not None:
-                timer.cancel()
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
 
     def _forget_interrupt(self) -> None:
         self._interrupt_reason = None
@@ -234,15 +237,29 @@ class Guard:
             error.detail = f"{error.detail} The statement has been {notice.message}.".lstrip()
             error.hint = error.hint or notice.hint
 
-    def _start_timer(self, since_s: float) -> asyncio.TimerHandle | None:
+    def _start_timer(self, since_s: float) -> None:
         timeout = self.running_timeout(since_s)
         if timeout is None:
-            return None
+            return
         left_s, error = timeout
-        timer = asyncio.get_running_loop().call_later(max(left_s, 0.0), self.interrupt, error)
+        loop = asyncio.get_running_loop()
+        self._timed_since = since_s or loop.time(), self._context.timeouts
+        self._timer = loop.call_later(max(left_s, 0.0), self.interrupt, error)
         if since_s and left_s <= 0:  # this part could finish before the timer fires
             self.interrupt(error)
-        return timer
+
+    def restart_transaction_timeout(self) -> None:
+        """Note that the running procedure has begun another transaction. The statement's own timeout goes on."""
+        if self._timer is None:
+            return
+        loop = asyncio.get_running_loop()
+        since_s, timeouts = self._timed_since
+        timeout = timeouts.running(loop.time() - since_s, 0.0)
+        assert timeout is not None
+        left_s, error = timeout
+        if left_s > 0:  # A timer that is due would never fire if each turn of the loop replaced it.
+            self._timer.cancel()
+            self._timer = loop.call_later(left_s, self.interrupt, error)
 
     def _refusal(self, source: Source) -> OverloadedError | None:
         """Return the error that rejects a statement because its tenant's admission queue is full."""
