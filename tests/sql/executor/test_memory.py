@@ -39,6 +39,9 @@ QUERIES = (
     f" FROM {SERIES} WINDOW w AS (ORDER BY nullif(g / 3, 5))",
     f"SELECT h IN (SELECT nullif(g * 2, 8) FROM {SERIES}), (h, 1) IN (SELECT g, nullif(g % 3, 0) FROM {SERIES})"
     " FROM generate_series(1, 30) h",
+    "SELECT a, b FROM generate_series(1, 50) a LEFT JOIN generate_series(9, 9000) b ON a = b OR a::int8 = b",
+    f"WITH r AS MATERIALIZED (SELECT g, nullif(g % 3, 0) AS h FROM {SERIES})"
+    " SELECT a, g FROM generate_series(0, 19) a LEFT JOIN r ON a = g OR a = h",
     f"WITH RECURSIVE r AS (SELECT g * 2 AS n FROM {SERIES} UNION SELECT n / 3 FROM r) TABLE r",
 )
 

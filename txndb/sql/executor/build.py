@@ -46,6 +46,7 @@ from txndb.sql.executor.operators.locked_point import LockedPoint
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking, ViewChoice
 from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
+from txndb.sql.executor.operators.or_join import Arm, OrJoin
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import PointScan, StoredVirtualScan, VirtualScan
@@ -440,20 +441,22 @@ class Builder:
         right = self.build(node.right)
         return left, right, self._pairing(node.kind, node.left, node.right, node.conditions)
 
-    def _hash_keys(self, node: ph.HashJoin) -> tuple[Batch, Batch]:
-        short = _any_wide(node.left_keys, node.right_keys)
+    def _hash_keys(
+        self, node: ph.HashJoin | ph.OrJoin, left: Sequence[Expr], right: Sequence[Expr]
+    ) -> tuple[Batch, Batch]:
+        short = _any_wide(left, right)
         return (
-            self.group_keys(node.left, node.left_keys, join=True, short=short),
-            self.group_keys(node.right, node.right_keys, join=True, short=short),
+            self.group_keys(node.left, left, join=True, short=short),
+            self.group_keys(node.right, right, join=True, short=short),
         )
 
     def _hash_join(self, node: ph.HashJoin) -> ops.Operator:
-        return HashJoin(*self._sides(node), *self._hash_keys(node))
+        return HashJoin(*self._sides(node), *self._hash_keys(node, node.left_keys, node.right_keys))
 
     def _batched_join(self, node: ph.BatchedJoin) -> ops.Operator:
         return BatchedJoin(
             *self._sides(node),
-            *self._hash_keys(node),
+            *self._hash_keys(node, node.left_keys, node.right_keys),
             slot=self.param_count + node.param - OUTER_PARAM,
             values=batch_value(self.gen(node.left), node.left_keys[0]),
             value_keys=self.group_keys(node.left, node.left_keys[:1]),
@@ -467,6 +470,16 @@ class Builder:
 
     def _loop_join(self, node: ph.LoopJoin) -> ops.Operator:
         return LoopJoin(*self._sides(node))
+
+    def _or_join(self, node: ph.OrJoin) -> ops.Operator:
+        arms = [
+            Arm(*self._hash_keys(node, *keys)) for keys in zip(node.left_keys, node.right_keys, strict=True)
+        ]
+        batch_params = {
+            self.param_count + param - OUTER_PARAM: batch_value(self.gen(node.left), keys[0])
+            for param, keys in zip(node.params, node.left_keys, strict=False)
+        }
+        return OrJoin(*self._sides(node), arms, batch_params)
 
     def _lookup_join(self, node: ph.LookupJoin) -> ops.Operator:
         inner = node.inner
@@ -562,5 +575,6 @@ _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.BatchedJoin: Builder._batched_join,
     ph.MergeJoin: Builder._merge_join,
     ph.LoopJoin: Builder._loop_join,
+    ph.OrJoin: Builder._or_join,
     ph.LookupJoin: Builder._lookup_join,
 }

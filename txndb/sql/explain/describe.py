@@ -296,10 +296,7 @@ class PlanDescriber:
             return _join_node("Nested Loop", operator.kind, left, right, {"Batched Cond": keys} | others)
         if isinstance(operator, ph.MergeJoin):
             return _join_node("Merge Join", operator.kind, left, right, {"Merge Cond": keys} | others)
-        table = Node("Hash", children=[right], output=right.output, width=right.width).estimated_as(
-            operator.right
-        )
-        table.startup_cost = table.cost
+        table = _hash_node(right, operator.right)
         return _join_node("Hash Join", operator.kind, left, table, {"Hash Cond": keys} | others)
 
     def _loop_join(self, operator: ph.LoopJoin, wanted: Wanted) -> Node:
@@ -307,6 +304,17 @@ class PlanDescriber:
         rows = Node("Materialize", children=[right], output=right.output, width=right.width)
         details = {"Join Filter": self._condition(operator.conditions)}
         return _join_node("Nested Loop", operator.kind, left, rows.estimated_as(operator.right), details)
+
+    def _or_join(self, operator: ph.OrJoin, wanted: Wanted) -> Node:
+        left = self._input(operator.left, wanted, operator.conditions)
+        for param, keys in zip(operator.params, operator.left_keys, strict=False):
+            self._printer.outer_params[param] = f"batch of {self._printer.text(keys[0], ())}"
+        right = self._input(operator.right, wanted, operator.conditions)
+        condition = self._condition(operator.conditions)
+        if operator.params:
+            return _join_node("Nested Loop", operator.kind, left, right, {"Batched Cond": condition})
+        table = _hash_node(right, operator.right)
+        return _join_node("Hash Join", operator.kind, left, table, {"Hash Cond": condition})
 
     def _lookup_join(self, operator: ph.LookupJoin, wanted: Wanted) -> Node:
         scan = operator.inner
@@ -379,6 +387,12 @@ class PlanDescriber:
 _NEVER: Final = {"One-Time Filter": "false"}
 
 
+def _hash_node(rows: Node, operator: ph.Physical) -> Node:
+    table = Node("Hash", children=[rows], output=rows.output, width=rows.width).estimated_as(operator)
+    table.startup_cost = table.cost
+    return table
+
+
 def _join_node(type_: str, kind: JoinKind, outer: Node, inner: Node, details: Properties) -> Node:
     title = type_ if kind == JoinKind.INNER else f"{type_.removesuffix(' Join')} {kind.title()} Join"
     node = Node(type_, title, {"Join Type": kind.title()}, details, [outer])
@@ -439,6 +453,7 @@ _DESCRIBERS: Final[dict[type, Callable[[PlanDescriber, Any, Wanted], Node]]] = {
     ph.BatchedJoin: PlanDescriber._keyed_join,
     ph.MergeJoin: PlanDescriber._keyed_join,
     ph.LoopJoin: PlanDescriber._loop_join,
+    ph.OrJoin: PlanDescriber._or_join,
     ph.LookupJoin: PlanDescriber._lookup_join,
     ph.HashAggregate: PlanDescriber._aggregation,
     ph.WindowRows: PlanDescriber._window,

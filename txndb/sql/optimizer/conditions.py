@@ -22,6 +22,7 @@ from txndb.sql.plan.expr import (
     Or,
     Quantified,
     columns_of,
+    conjuncts,
     is_volatile,
     transform,
 )
@@ -138,6 +139,19 @@ def join_pair(condition: Expr, right_ids: Collection[int], *, volatile: bool = F
         ):
             return a, b
     return None
+
+
+def or_arms(condition: Expr, right_ids: Collection[int]) -> list[list[Pair]]:
+    """Return the join equalities in each arm of an OR, or nothing unless every arm has one.
+
+    Their sides are computed for all rows, although OR may stop at an earlier arm, so they must be unable to fail.
+    """
+    if isinstance(condition, Or):
+        parts = [or_arms(arg, right_ids) for arg in condition.args]
+        return [arm for part in parts for arm in part] if all(parts) else []
+    pairs = [join_pair(term, right_ids) for term in conjuncts(condition)]
+    safe = [pair for pair in pairs if pair is not None and not any(map(may_fail, pair))]
+    return [safe] if safe else []
 
 
 def with_converted_dates(condition: Expr) -> Call | None:

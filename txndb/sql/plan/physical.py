@@ -178,6 +178,11 @@ class IndexCombination(msgspec.Struct, frozen=True):
     members: tuple[IndexRange | IndexCombination, ...]
     rows: float = 1.0
 
+    def exprs(self) -> tuple[Expr, ...]:
+        """Return all expressions of the members' bounds."""
+        parts = [member.bounds if isinstance(member, IndexRange) else member for member in self.members]
+        return tuple(expr for part in parts for expr in part.exprs())
+
 
 class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Reads the rows of a table through one of its indexes, which may be the primary one.
@@ -369,6 +374,18 @@ class LoopJoin(_Binary, frozen=True, eq=False, kw_only=True):
 
     kind: JoinKind
     conditions: tuple[Expr, ...]
+
+
+class OrJoin(LoopJoin, frozen=True, eq=False, kw_only=True):
+    """A join that tests its conditions only on the pairs of rows whose keys are equal in some arm of an OR.
+
+    The kind is INNER, LEFT, SEMI or ANTI.
+    """
+
+    left_keys: tuple[tuple[Expr, ...], ...]
+    right_keys: tuple[tuple[Expr, ...], ...]
+    params: tuple[int, ...]
+    """If the right input runs for each batch of left rows, a parameter for each arm, as in `BatchedJoin`."""
 
 
 class HashAggregate(_Unary, frozen=True, eq=False, kw_only=True):

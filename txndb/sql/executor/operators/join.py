@@ -292,7 +292,7 @@ class BatchedJoin(HashJoin, kw_only=True):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         size = FIRST_ROWS if self.stops_early else 0
-        async for batch in self.left.batches(x) if size else _gathered(self.left.batches(x)):
+        async for batch in self.left.batches(x) if size else gathered(self.left.batches(x)):
             while batch:
                 rows = batch[: size or None]
                 batch = batch[size or len(batch) :]
@@ -303,16 +303,17 @@ class BatchedJoin(HashJoin, kw_only=True):
                     value for value in dict(zip(keys, values, strict=True)).values() if value is not None
                 ]
                 inner = x.with_outer((self.slot,), (wanted,))
-                rights = self.right.batches(inner) if wanted else _streamed([])
-                async for joined in self._join(x, _streamed(rows), rights):
+                rights = self.right.batches(inner) if wanted else streamed([])
+                async for joined in self._join(x, streamed(rows), rights):
                     yield joined
 
 
-async def _streamed(rows: Rows) -> AsyncIterator[Rows]:
+async def streamed(rows: Rows) -> AsyncIterator[Rows]:
+    """Yield the rows as one batch."""
     yield rows
 
 
-async def _gathered(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+async def gathered(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
     """Join small batches, so that the right input runs less often."""
     rows: Rows = []
     size = 0

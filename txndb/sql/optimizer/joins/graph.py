@@ -24,12 +24,13 @@ from txndb.sql.optimizer.conditions import (
     equal_sides,
     equality,
     join_pair,
+    or_arms,
     with_converted_dates,
 )
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext
 from txndb.sql.optimizer.properties import ids_of, unique_keys
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Expr, columns_of, conjuncts, is_volatile
+from txndb.sql.plan.expr import Expr, Or, columns_of, conjuncts, is_volatile
 from txndb.sql.plan.logical import JoinKind
 from txndb.sql.plan.physical import Physical
 from txndb.sql.types.core import INTEGER_OIDS
@@ -328,6 +329,14 @@ class JoinGraph:
         if self.is_dependent(left):
             return False
         return not (self.is_dependent(right) and self.relations[right].required & ~left)
+
+    def hashable_arms(self, step: Step, right: int) -> list[list[Pair]]:
+        """Return the equalities in each arm of an OR by which a join can be hashed, if it has such a condition."""
+        choices = [condition for condition in step.others if isinstance(condition, Or)]
+        if not choices or step.kind == JoinKind.FULL or any(map(is_volatile, step.others)):
+            return []
+        right_ids = {column for column, bit in self._relation_of_column.items() if bit & right}
+        return next(filter(None, (or_arms(choice, right_ids) for choice in choices)), [])
 
     def step(self, left: int, right: int) -> Step:
         """Return the join of two sets that `may_join` accepts."""

@@ -20,7 +20,7 @@ from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.optimizer.sorting import sort_costs, sort_rows
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import Expr, Param, Quantified, columns_of, is_volatile, walk
+from txndb.sql.plan.expr import Expr, Or, Param, Quantified, columns_of, is_volatile, walk
 from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, array_of
@@ -36,6 +36,8 @@ _REVERSED: Final[dict[JoinKind, JoinKind]] = {
     JoinKind.SEMI: JoinKind.RIGHT_SEMI,
     JoinKind.ANTI: JoinKind.RIGHT_ANTI,
 }
+_BatchPlan = tuple[ph.Physical, tuple[int, ...]]
+"""The right input of a batched join, and the parameters that receive the keys of a batch."""
 
 
 class Path(msgspec.Struct, eq=False):
@@ -87,13 +89,15 @@ class JoinMethods:
         self._paths = paths
         self._plain_tables: set[int] = set()
         self._lookup_scans: dict[Hashable, tuple[ph.IndexScan, Sequence[Expr]] | None] = {}
-        self._batch_plans: dict[Hashable, tuple[ph.Physical, int] | None] = {}
+        self._batch_plans: dict[Hashable, _BatchPlan | None] = {}
 
     def order_preserving_paths(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
         """Yield the joins that read the left input as a stream, and keep its order."""
         hashed = self._graph.with_converted_keys(step, right.mask)
         if hashed.pairs:
             yield self._hash_path(hashed, step.kind, left, right)
+        elif arms := self._graph.hashable_arms(step, right.mask):
+            yield from self._or_paths(step, left, right, arms)
         if not hashed.pairs or self._context.penalty("hashjoin"):
             yield self._loop_path(step, left, right)
         if self._context.is_draft:
@@ -323,13 +327,10 @@ class JoinMethods:
             return None
         if rows * costs.KEY > relation.plan.cost + self._context.penalty("hashjoin"):
             return None
-        size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
-        for index, (outer, inner) in enumerate(step.pairs):
-            key = (relation.bit, id(inner), outer.type, size)
-            if key not in self._batch_plans:
-                self._batch_plans[key] = self._batch_plan(node, outer, inner, size)
-            if (batch_plan := self._batch_plans[key]) is not None:
-                plan, param = batch_plan
+        size = _batch_size(rows)
+        for index, pair in enumerate(step.pairs):
+            if batch_plan := self._batch_plan(relation, [pair], size):
+                plan, (param,) = batch_plan
                 startup = plan.startup_cost + self._context.penalty("nestloop")
                 run = (plan.cost + plan.rows * costs.HASH_BUILD) * left.rows / size
                 step = msgspec.structs.replace(
@@ -347,29 +348,71 @@ class JoinMethods:
                 )
         return None
 
-    def _batch_plan(
-        self, node: lo.Logical, outer: Expr, inner: Expr, size: float
-    ) -> tuple[ph.Physical, int] | None:
+    def _batch_plan(self, relation: Relation, pairs: list[Pair], size: float) -> _BatchPlan | None:
+        key = (relation.bit, size, *((id(inner), outer.type) for outer, inner in pairs))
+        if key not in self._batch_plans:
+            self._batch_plans[key] = self._new_batch_plan(relation.node, pairs, size)
+        return self._batch_plans[key]
+
+    def _new_batch_plan(self, node: lo.Logical, pairs: list[Pair], size: float) -> _BatchPlan | None:
+        """Plan the search for the rows that match a batch of `size` left rows in any of the equalities."""
         context = self._context
         if (
-            not _is_plain_key(outer)
+            not all(_is_plain_key(outer) for outer, _ in pairs)
             or len(context.estimator.array_sizes) >= BATCHED_PLANS_MAX
             or lo.is_volatile_plan(node)
         ):
             return None
-        array = Param(array_of(outer.type.base), context.new_param())
-        context.estimator.array_sizes[array] = size
-        plan = self._choose(
-            push(node, [Quantified(BOOL, inner, array, equality(outer, inner).fn, "=", all=False)]), ALL_ROWS
+        params = tuple(context.new_param() for _ in pairs)
+        tests: list[Expr] = []
+        for param, (outer, inner) in zip(params, pairs, strict=True):
+            array = Param(array_of(outer.type.base), param)
+            context.estimator.array_sizes[array] = size
+            tests.append(Quantified(BOOL, inner, array, equality(outer, inner).fn, "=", all=False))
+        plan = self._choose(push(node, tests if len(tests) == 1 else [Or(BOOL, tuple(tests))]), ALL_ROWS)
+        return (plan, params) if seeks(plan, set(params)) else None
+
+    def _or_paths(self, step: Step, left: Path, right: Path, arms: list[list[Pair]]) -> Iterator[Path]:
+        """Yield the joins on an OR: one hashes all right rows, and one searches indexes for each batch of left rows."""
+        build = len(arms) * costs.HASH_BUILD
+        probes = left.rows * len(arms) * costs.HASH_PROBE
+        startup = right.cost + right.rows * build + self._context.penalty("hashjoin")
+        yield self._join_path(
+            step,
+            left,
+            right.mask,
+            startup=startup,
+            run=probes,
+            make=_or_join,
+            args=(left, right, step, arms, ()),
         )
-        return (plan, array.index) if seeks(plan, {array.index}) else None
+        relation = self._graph.relations.get(right.mask)
+        if relation is None or self._context.is_draft or left.rows * costs.KEY > startup:
+            return
+        size = _batch_size(left.rows)
+        if batch_plan := self._batch_plan(relation, [arm[0] for arm in arms], size):
+            plan, params = batch_plan
+            yield self._join_path(
+                step,
+                left,
+                right.mask,
+                startup=plan.startup_cost + self._context.penalty("nestloop"),
+                run=probes + (plan.cost + plan.rows * build) * max(1.0, left.rows / size),
+                make=_or_join,
+                args=(left, plan, step, arms, params),
+            )
+
+
+def _batch_size(rows: float) -> float:
+    """Round the size of a batch, so that similar joins share a plan."""
+    return min(costs.BATCH_ROWS, 4.0 ** round(log2(max(1.0, rows)) / 2))
 
 
 def seeks(node: ph.Physical, params: set[int]) -> bool:
     """Whether any of the parameters bounds an index scan in the plan, or prunes partitions."""
     exprs: Sequence[Expr] = ()
     if isinstance(node, ph.IndexScan):
-        exprs = node.bounds.exprs()
+        exprs = node.bounds.exprs() if node.combination is None else node.combination.exprs()
     elif isinstance(node, ph.AppendRows) and node.pruning is not None:
         exprs = node.pruning.values
     uses_param = any(
@@ -437,6 +480,20 @@ def _batched_join(
 def _loop_join(left: ph.Physical, right: ph.Physical, step: Step) -> ph.Physical:
     conditions = (*equalities(step.pairs), *step.others)
     return ph.LoopJoin(left=left, right=right, conditions=conditions, **_join_fields(step.kind, left, right))
+
+
+def _or_join(
+    left: ph.Physical, right: ph.Physical, step: Step, arms: list[list[Pair]], params: tuple[int, ...]
+) -> ph.Physical:
+    return ph.OrJoin(
+        left=left,
+        right=right,
+        conditions=tuple(step.others),
+        left_keys=tuple(tuple(key for key, _ in arm) for arm in arms),
+        right_keys=tuple(tuple(key for _, key in arm) for arm in arms),
+        params=params,
+        **_join_fields(step.kind, left, right),
+    )
 
 
 def lookup_join(
