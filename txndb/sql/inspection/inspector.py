@@ -37,12 +37,12 @@ async def inspecting(context: SessionContext, caller: Block | None) -> AsyncIter
     outer_catalog = context.functions.catalog
     try:
         if caller is not None and caller.txn is not None and caller.catalog_use.own_ddl:
-            were_writes_refused = caller.writes_refused
-            caller.writes_refused = True
+            before = caller.writes_refused, caller.is_inspected
+            caller.writes_refused = caller.is_inspected = True
             try:
                 yield Inspector(context, caller, await caller.catalog_use.tracking_catalog())
             finally:
-                caller.writes_refused = were_writes_refused
+                caller.writes_refused, caller.is_inspected = before
             # After a lost lock, its writes need not agree with the newest rows (rule K4).
             await caller.txn.check()
             caller.catalog_use.check_lease()

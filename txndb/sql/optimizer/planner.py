@@ -132,6 +132,11 @@ def plan_statement(
     plan = msgspec.structs.replace(
         plan,
         locks=context.locking,
+        writes_only_temporary=locking
+        and not bind_context.wait_policies
+        and all(
+            isinstance(root, Physical) or bind_context.catalog.is_temporary(root.table) for root in roots
+        ),
         changes_read=changes_read,
         change_names={change.number: change.table.name for change in bind_context.changes},
         from_items=tuple(bind_context.from_items),

@@ -77,15 +77,15 @@ class TemporaryTables:
         """Apply the ON COMMIT actions as the transaction's last step."""
         catalog = block.catalog_use.catalog
         schema = None if catalog is None else catalog.schema(self._info.temporary, self._info.database_id)
-        if catalog is None or schema is None or block.read_only:
+        if catalog is None or schema is None or block.txn is None:
             return
-        if block.state.has_only_read and block.txn is not None and not block.txn.has_writes:
+        if (block.state.has_only_read or block.read_only) and not block.txn.has_writes:
             return  # The tables are still empty, and a transaction that has yielded could not write (rule K10).
         for name, action in list(self.on_commit.items()):
             relation = (block.catalog_use.catalog or catalog).relation(
                 self._info.database_id, name, schema.id
             )
-            if relation is None:
+            if relation is None or (action == "DROP" and block.read_only):
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
             with self._info.backend.identity.acting_as(catalog, relation.owner_id):

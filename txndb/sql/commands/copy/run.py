@@ -64,9 +64,10 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     owns_block = block is None
     used = block if block is not None else session.transactions.open_copy()
     try:
-        used.write_txn("COPY FROM")
+        used.write_txn("COPY FROM", is_temporary=True)  # The table is not known yet.
         info = session.context.info
         catalog, table, found = await _plan_insert(session, node, used)
+        used.write_txn("COPY FROM", is_temporary=found.plan.writes_only_temporary)
         names = copied_columns(table, node)
         if info.acl_checker(catalog).is_under_policies(table):
             raise FeatureNotSupportedError(

@@ -100,6 +100,7 @@ class Block:
         "counts",
         "deferred",
         "explicit",
+        "is_inspected",
         "isolation",
         "locks",
         "open_objects",
@@ -135,6 +136,8 @@ class Block:
         self.isolation = ""
         """The requested isolation level, or "" if none was requested."""
         self.state = BlockState(may_yield=may_yield)
+        self.is_inspected = False
+        """Whether INSPECT is running, during which not even temporary tables may change."""
         self.writes_refused = False
         """Whether READ ONLY was set after the transaction had started as read-write. Its earlier writes are still
         committed.
@@ -301,9 +304,12 @@ class Block:
                 SqlState.ACTIVE_SQL_TRANSACTION, "transaction read-write mode must be set before any query"
             )
 
-    def write_txn(self, command: str) -> Txn:
-        """Return the transaction to write through, or raise 25006 if it is read-only."""
-        if self.txn is None or self.writes_refused:
+    def write_txn(self, command: str, *, is_temporary: bool = False) -> Txn:
+        """Return the transaction to write through, or raise 25006 if it is read-only.
+
+        The rows of temporary tables may be written all the same, unless the transaction is only a snapshot.
+        """
+        if self.txn is None or (self.writes_refused and (self.is_inspected or not is_temporary)):
             raise sql_error(
                 SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {command} in a read-only transaction"
             )

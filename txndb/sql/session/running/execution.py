@@ -3,7 +3,7 @@ routine, a COPY or a subscription. A statement by key starts in `keyed`, which k
 
 Invariants:
 1. A statement that locks or writes is refused in a read-only transaction before it runs, and in one that has
-   yielded (rule K10).
+   yielded (rule K10). `Block.write_txn` makes an exception for temporary tables.
 2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
 3. When a statement restarts, as after a conflict under READ COMMITTED, all of it runs again. It keeps its row locks.
    Everything else that ROLLBACK TO would undo is undone, as are notices and session-level advisory locks. No row is
@@ -59,7 +59,10 @@ def begin_locking(block: Block, executable: Executable) -> None:
     plan = executable.plan
     # A volatile function is refused only if it does write.
     if plan.locks and (block.txn is None or block.writes_refused or block.state.has_only_read):
-        block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
+        block.write_txn(
+            "SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind,
+            is_temporary=plan.writes_only_temporary,
+        )
     if executable.locked_references:
         block.catalog_use.bypass_cache(executable.locked_references, writes=executable.writes_references)
 
@@ -148,7 +151,9 @@ class Execution:
 
     async def try_as_set(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T | None:
         """Run a set of executions through `work`. If it fails or would have to wait, undo it and return None."""
-        txn = self.block.write_txn(self.executable.kind)
+        txn = self.block.write_txn(
+            self.executable.kind, is_temporary=self.executable.plan.writes_only_temporary
+        )
         context = self.transactions.context
         mark = StatementMark(context, self.executable.plan)
         with self.transactions.subtransaction(self.block) as savepoint:
