@@ -74,6 +74,8 @@ class FastPath:
         session = self._session
         first = self._stream.queue[0]
         routed: Route | Pending
+        if self._portals and type(first) is frontend.Query and self._portals.pop("", None) is not None:
+            session.close_portal("")  # A simple query ends the unnamed portal, whichever route it takes.
         if type(first) is frontend.Bind:
             routed = self._route_bind(first)
         elif type(first) is frontend.Query and (source := session.announce_query(first.sql)) is not None:
