@@ -118,9 +118,9 @@ class CallStack:
                 wait(self.block.catalog_use.confirm_lease())
 
     def notice(self, severity: str, error: TxndbError) -> None:
-        """Queue a notice for a RAISE below EXCEPTION level. Notices are buffered until the statement ends."""
+        """Queue a notice for a RAISE below EXCEPTION level."""
         if len(self.session.notices) >= NOTICES_MAX:
-            raise LimitError(f"a statement may raise at most {NOTICES_MAX} notices")
+            raise LimitError(f"a statement may have at most {NOTICES_MAX} unsent notices")
         self.session.notice(severity, error.code, error.message, error.hint, error.detail, may_refuse=True)
 
     def present_view(self) -> ReadView | None:
@@ -360,7 +360,7 @@ class CallStack:
                     wait(block.txn.downgrade_locks(mark.locks))
                 return error
 
-    def next_transaction(self, *, commit: bool) -> None:
+    def next_transaction(self, *, commit: bool, chain: bool, isolation: str | None) -> None:
         """Run COMMIT or ROLLBACK in a procedure, and begin a new transaction. Cursors that FOR loops are reading stay
         open.
         """
@@ -370,7 +370,10 @@ class CallStack:
         wait(self.block.catalog_use.confirm_lease())
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())
         self.commits += commit
-        self.block = transactions.open_implicit()
+        ended = self.block
+        self.block = transactions.open_implicit(isolation or (ended.isolation if chain else None))
+        if chain and ended.read_only:
+            self.block.set_read_only(True)
         self.session.guard.restart_transaction_timeout()
         wait(self.block.catalog_use.expect_write())
         self.context.exec_context(self.block, self.catalog(), ())

@@ -312,7 +312,9 @@ class Interpreter:
     def _end_transaction(self, step: pl.EndTransaction) -> None:
         if not self._may_commit():
             raise sql_error(SqlState.INVALID_TRANSACTION_TERMINATION, "invalid transaction termination")
-        self._call_stack.next_transaction(commit=step.commits)
+        self._call_stack.next_transaction(
+            commit=step.commits, chain=step.chains, isolation=step.next_isolation
+        )
 
     def _fetch(self, step: pl.Fetch) -> None:
         self._counted(fetch_rows(self.frame, step))

@@ -161,10 +161,12 @@ class Transactions:
         if block.txn is not None:
             self.retry_age = block.txn.age
 
-    def open_implicit(self) -> Block:
+    def open_implicit(self, isolation: str | None = None) -> Block:
         """Open the transaction that a pipeline or a query string shares."""
         read_only = self.context.reads_only
-        block = self.current = self.new_block(read_only=read_only, age=self.take_age(read_only=read_only))
+        block = self.current = self.new_block(
+            read_only=read_only, age=self.take_age(read_only=read_only), isolation=isolation
+        )
         return block
 
     def open_copy(self) -> Block:

@@ -149,10 +149,11 @@ def _diagnostics(r: TokenStream) -> pl.Step:
 
 def _end_transaction(r: TokenStream) -> pl.Step:
     commits = r.word(-1) == "commit"
+    chains = False
     if r.take("and"):
-        r.take("no")
+        chains = not r.take("no")
         r.expect("chain")
-    return pl.EndTransaction(commits)
+    return pl.EndTransaction(commits, chains)
 
 
 SIMPLE_STATEMENTS: Final[dict[str, Callable[[TokenStream], pl.Step]]] = {

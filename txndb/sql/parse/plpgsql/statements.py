@@ -57,6 +57,17 @@ def parse_body(
     return pl.Routine(block, tuple(r.variables), conflict)
 
 
+def _note_isolation_levels(steps: Sequence[pl.Step]) -> None:
+    """Give each COMMIT or ROLLBACK the isolation level that the SET statements directly after it choose."""
+    end = None
+    for step in steps:
+        node = step.query.node if isinstance(step, pl.Run) and isinstance(step.query, pl.Sql) else None
+        if not isinstance(node, ast.SetTransaction | ast.SetParameter):
+            end = step if isinstance(step, pl.EndTransaction) else None
+        elif end is not None and isinstance(node, ast.SetTransaction) and not node.session:
+            end.next_isolation = end.next_isolation or node.modes.isolation
+
+
 class _Statements:
     def __init__(self, reader: TokenStream, returns: Returns) -> None:
         self.r = reader
@@ -77,6 +88,7 @@ class _Statements:
                 step.title = step.title or title
                 steps.append(step)
             r.expect(";")
+        _note_isolation_levels(steps)
         return tuple(steps)
 
     def _step(self, label: str) -> pl.Step:

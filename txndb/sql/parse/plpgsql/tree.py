@@ -208,6 +208,9 @@ class Close(Step):
 
 class EndTransaction(Step):
     commits: bool
+    chains: bool
+    next_isolation: str | None = None
+    """The level in a SET TRANSACTION that follows. A procedure's next transaction starts at once, so it needs it."""
 
 
 class Routine(msgspec.Struct, frozen=True):
