@@ -11,6 +11,7 @@ Consecutive executions of one statement are handled together (see `pipelines`).
 Invariants:
 1. Messages are answered in order. Responses collect in `_out`, and are written together at ReadyForQuery, at Flush,
    when COPY FROM STDIN starts, or once OUT_BYTES_FLUSH bytes of rows or OUT_PIECES_FLUSH responses have accumulated.
+   They are also written before the notices of a statement that is still running (see `early_notices`).
 2. Memory is bounded (see `stream`): messages wait in a bounded queue, and a statement pauses while its client does not
    read the results.
 3. After an error in the extended protocol, the session's transaction has failed, and all messages up to the next Sync
@@ -50,6 +51,7 @@ from txndb.pgwire.framing import Malformed
 from txndb.primitives.datum import Datum
 from txndb.server.pg.contract import HandOver, WireTimeout
 from txndb.server.pg.copying import exchange_copy
+from txndb.server.pg.early_notices import EarlyNotices
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.greeter import Greeter, GreeterServer
 from txndb.server.pg.pipelines import Executions, take_executions
@@ -123,6 +125,7 @@ class PgConnection:
         self._termination: TxndbError | None = None
         self._is_walsender = False
         self._fast_path: FastPath | None = None
+        self._early_notices: EarlyNotices | None = None
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
         self.process_id = 0
@@ -286,6 +289,8 @@ class PgConnection:
         finally:
             try:
                 if self._session is not None:
+                    self._session.notices.on_waiting = None
+                    self._end_early_notices()
                     self._portals.clear()
                     self._recent_statements.clear()
                     await self._session.close()
@@ -342,6 +347,7 @@ class PgConnection:
         fast_path = self._fast_path = FastPath(
             stream, session, self._server.codecs, self._statements, self._portals, self._finish_fast_path
         )
+        session.notices.on_waiting = self._schedule_notices
         turn = 0
         while True:
             if stream.gone:
@@ -634,7 +640,10 @@ class PgConnection:
         assert self._session is not None
         self._skipping = False
         try:
-            await self._session.sync()
+            with (
+                self._session.notices.withheld()
+            ):  # Sending one would flush the CommandComplete (invariant 4).
+                await self._session.sync()
         except Exception as error:  # noqa: BLE001 - see invariant 6
             self.stream.withdraw_complete()
             self._send_error(self._statement_error(error))
@@ -645,6 +654,8 @@ class PgConnection:
     def _send_ready(self) -> None:
         session = self._session
         assert session is not None
+        if self._early_notices is not None:
+            self._end_early_notices()
         if session.notices:
             self._send_notices()
         if session.parameters != self._reported:
@@ -686,6 +697,17 @@ class PgConnection:
 
     def _send_notice_now(self, notice: Notice) -> None:
         self.stream.send_ahead(notice_response(notice))
+
+    def _schedule_notices(self) -> None:
+        assert self._session is not None
+        if self._early_notices is None:
+            self._early_notices = EarlyNotices(self.stream, self._session.notices)
+        self._early_notices.schedule()
+
+    def _end_early_notices(self) -> None:
+        if self._early_notices is not None:
+            self._early_notices.close()
+            self._early_notices = None
 
     def _send_notices(self) -> None:
         assert self._session is not None
@@ -773,6 +795,7 @@ class PgConnection:
         """Send a statement's rows and its CommandComplete, or run the COPY exchange if the statement is a COPY."""
         assert self._session is not None
         out = self._out
+        self._end_early_notices()
         if self._session.notices:
             await self._stream_notices()
         if result.copy is not None:

@@ -428,13 +428,14 @@ class Session:
         """Run an internal statement and discard its notices."""
         source = make_source(self.services, sql, lift=False)
         node = self.planner.node(source)
-        notice_count = len(self.notices)
+        notice_position = self.notices.position
         try:
-            if isinstance(node, PLANNED):
-                return await self.run_inner(source, (), block)
-            return await self.utilities.run(self, node, source, (), block)
+            with self.notices.withheld():
+                if isinstance(node, PLANNED):
+                    return await self.run_inner(source, (), block)
+                return await self.utilities.run(self, node, source, (), block)
         finally:
-            self.notices.truncate(notice_count)
+            self.notices.truncate(notice_position)
 
     def check_allowed_after_failure(self, source: Source) -> None:
         """Raise 25P02 unless the statement may run in a failed transaction."""

@@ -17,11 +17,11 @@ class StatementMark:
     then gets the same values from sequences until `release`, so that the shortcut leaves no gaps.
     """
 
-    __slots__ = ("_advisory_counts", "_context", "_drawn_count", "notice_count", "owns_recording")
+    __slots__ = ("_advisory_counts", "_context", "_drawn_count", "notice_position", "owns_recording")
 
     def __init__(self, context: SessionContext, shortcut_plan: Plan | None = None) -> None:
         self._context = context
-        self.notice_count = len(context.notices)
+        self.notice_position = context.notices.position
         self._advisory_counts = context.locks.session_counts() if shortcut_plan is None else None
         self._drawn_count: int | None = None
         """How many sequence values had been recorded, or None if the statement's values are not repeated."""
@@ -34,7 +34,7 @@ class StatementMark:
 
     def undo_in_memory(self) -> None:
         """Undo all that needs no request. That is enough for a shortcut."""
-        self._context.notices.truncate(self.notice_count)
+        self._context.notices.truncate(self.notice_position)
         if self._drawn_count is not None:
             self._context.sequences.rewind(self._drawn_count)
 

@@ -6,8 +6,8 @@ Invariants:
    yielded (rule K10). `Block.write_txn` makes an exception for temporary tables.
 2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
 3. When a statement restarts, as after a conflict under READ COMMITTED, all of it runs again. It keeps its row locks.
-   Everything else that ROLLBACK TO would undo is undone, as are notices and session-level advisory locks. No row is
-   returned while the statement can still restart (rule K11).
+   Everything else that ROLLBACK TO would undo is undone, as are unsent notices and session-level advisory locks.
+   No row is returned while the statement can still restart (rule K11).
 4. The catalog lease is checked before each row batch is returned, and after the last one (rule D1).
 """
 
@@ -158,9 +158,9 @@ class Execution:
         mark = StatementMark(context, self.executable.plan)
         with self.transactions.subtransaction(self.block) as savepoint:
             try:
-                with txn.nowait_scope():
+                with txn.nowait_scope(), context.notices.withheld():
                     outcomes = await self.executable.enter(self.exec_context, work)
-                if len(context.notices) > mark.notice_count:
+                if context.notices.position > mark.notice_position:
                     raise NotASetError  # They may be repeated, and each belongs before its result.
                 return outcomes
             except NotASetError as refusal:

@@ -76,4 +76,4 @@ class KeyedExecution(msgspec.Struct, eq=False):
 
     def _may_restart(self) -> bool:
         """Return False if the statement has raised notices, which a restart might repeat."""
-        return len(self._context.notices) <= self.mark.notice_count
+        return self._context.notices.position <= self.mark.notice_position

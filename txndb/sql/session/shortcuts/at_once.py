@@ -162,14 +162,14 @@ class AtOnce:
             IS_ROUTED.set(context.flow.is_routed)
         source.plan = executable.plan
         run = KeyedRun(chosen.by_key, values, context.env, block, block.txn, view)  # type: ignore[arg-type]
-        notice_count = len(context.notices)
+        notice_position = context.notices.position
         if chosen.plan.has_effects:
             pending.mark = StatementMark(context, chosen.plan)
         outcome = without_pauses(context, run.call) if chosen.handles_large_values else run.call()
         if outcome is None:
             if pending.mark is None:  # Without sequences, only a statement that goes on needs a mark.
                 pending.mark = StatementMark(context, chosen.plan)
-                pending.mark.notice_count = notice_count
+                pending.mark.notice_position = notice_position
             pending.keyed = KeyedExecution(context, chosen, run, pending.mark)
             pending.stage = Stage.ADMITTED
             return None

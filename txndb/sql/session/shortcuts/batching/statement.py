@@ -178,7 +178,9 @@ class BatchedStatement:
             self._seen.clear()
             steps = executable.by_key.run(self)
         try:
-            has_notices = len(self.context.notices) > self.mark.notice_count  # A restart might repeat them.
+            has_notices = (
+                self.context.notices.position > self.mark.notice_position
+            )  # A restart might repeat them.
             if self._calls > CALLS_MAX or has_notices:
                 raise NeedsExecutorError
             if executable.handles_large_values:
