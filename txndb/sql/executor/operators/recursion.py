@@ -14,8 +14,8 @@ from txndb.sql.executor.spill.stores import RowStore, ValueSet, pieces_of
 class Recursive(Operator):
     """Evaluates a recursive CTE: it runs `base` once, then `step` until that yields no new rows.
 
-    `key` removes duplicates for UNION, and is None for UNION ALL. Iterations run on demand, so a LIMIT ends an endless
-    recursion.
+    `key` removes duplicates for UNION, and is None for UNION ALL. Rows are computed on demand, so a LIMIT ends an
+    endless recursion, and also an endless iteration.
     """
 
     base: Operator
@@ -26,35 +26,44 @@ class Recursive(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
             seen = ValueSet(hold)
-            rows = await self._new_rows(x, self.base, hold, seen)
-            while rows:
-                for batch in pieces_of(rows, PAUSE_ROWS):
-                    yield batch
-                    # An iteration costs more than its few rows.
-                    await x.yield_to_loop(max(len(batch), PAUSE_ROWS // 16))
-                outer = x.working.get(self.number)
-                x.working[self.number] = rows
-                try:
-                    rows = await self._new_rows(x, self.step, hold, seen)
-                finally:
-                    x.working[self.number] = outer or []
+            source = self.base.batches(x)
+            previous: Rows | RowStore = []
+            while True:
+                added: Rows | RowStore = []
+                while (batch := await self._next_batch(x, source, previous)) is not None:
+                    new = batch if self.key is None else seen.keep_new(await x.call(self.key, batch), batch)
+                    added = _extended(added, new, hold)
+                    for piece in pieces_of(new, PAUSE_ROWS):
+                        yield piece
+                        # An iteration costs more than its few rows.
+                        await x.yield_to_loop(max(len(piece), PAUSE_ROWS // 16))
+                if not added:
+                    return
+                previous = added
+                source = self.step.batches(x)
 
-    async def _new_rows(
-        self, x: ExecContext, source: Operator, hold: MemoryAccount, seen: ValueSet
-    ) -> Rows | RowStore:
-        """Return the rows of `source` that no iteration has produced yet. A single batch needs no store."""
-        first: Rows = []
-        store = None
-        async for batch in source.batches(x):
-            new = batch if self.key is None else seen.keep_new(await x.call(self.key, batch), batch)
-            if not first:
-                first = new
-                continue
-            if store is None:
-                store = RowStore(hold)
-                store.extend(first)
-            store.extend(new)
-        return store or first
+    async def _next_batch(
+        self, x: ExecContext, source: AsyncIterator[Rows], working: Rows | RowStore
+    ) -> Rows | None:
+        """Read from an iteration. The working table is set only meanwhile, because the CTE may have other readers."""
+        outer = x.working.get(self.number)
+        x.working[self.number] = working
+        try:
+            return await anext(source, None)
+        finally:
+            x.working[self.number] = outer or []
+
+
+def _extended(rows: Rows | RowStore, batch: Rows, hold: MemoryAccount) -> Rows | RowStore:
+    """Return the rows of an iteration with one more batch. A single batch needs no store."""
+    if not rows:
+        return batch.copy()
+    if not isinstance(rows, RowStore):
+        first = rows
+        rows = RowStore(hold)
+        rows.extend(first)
+    rows.extend(batch)
+    return rows
 
 
 class WorkingTable(Operator):
