@@ -18,6 +18,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US, UNIX_EPOCH_US, Fields
+from txndb.sql.types.datetime.clock import make_time
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END, read_offset
 from txndb.sql.types.numeric.decimals import divide
@@ -421,12 +422,7 @@ def make_date(year: int, month: int, day: int) -> int:
 
 def make_timestamp(year: int, month: int, day: int, hour: int, minute: int, second: float) -> int:
     days = make_date(year, month, day)
-    if not (0 <= hour <= 23 and 0 <= minute <= 59 and 0 <= second <= 60):
-        raise sql_error(
-            SqlState.DATETIME_FIELD_OVERFLOW,
-            f"time field value out of range: {hour}:{minute:02d}:{second:02g}",
-        )
-    time_us = (hour * 60 + minute) * MINUTE_US + round(second * SECOND_US)
+    time_us = make_time(hour, minute, second)
     return calendar.checked(days * DAY_US + time_us)
 
 
