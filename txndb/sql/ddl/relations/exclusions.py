@@ -17,7 +17,7 @@ from txndb.sql.ddl.integrity.not_nulls import set_not_null
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.options import with_storage
 from txndb.sql.ddl.relations.create import choose_name, constraint_name, create_table, second_primary_key
-from txndb.sql.ddl.relations.indexes import create_index
+from txndb.sql.ddl.relations.indexes import create_index, without_gist_class
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.spill.sizes import rows_bytes
@@ -121,6 +121,10 @@ async def add_exclusion(
         return with_storage(c, index, node.index.storage)
 
     ordered = replace(node.index, table=on, name=name, method="btree", storage=ast.Storage())
+    if method == "gist":
+        ordered = replace(
+            ordered, elements=tuple(without_gist_class(c, table, one) for one in ordered.elements)
+        )
     await create_index(c, ordered, as_constraint)
     table = c.current(table)
     await test_exclusions(c, table, table.indexes[-1:])

@@ -147,6 +147,20 @@ def _classes(
     return tuple(one.name for one in filter(None, found))
 
 
+def without_gist_class(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> ast.IndexElement:
+    """Check and remove the GiST operator class of a column of an exclusion constraint, which is stored as a btree."""
+    if not element.opclass or _ORDERED.fullmatch(element.opclass):
+        return element
+    table, position, _ = _key_column(c, table, element)
+    found = _class_of(element.opclass, column_type(table.column_at(position)), "gist")
+    if found is not None and not found.is_default:
+        raise FeatureNotSupportedError(
+            f'exclusion constraints with the operator class "{found.name}" are not supported',
+            position=element.pos,
+        )
+    return replace(element, opclass="")
+
+
 def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
     """Look up and check the operator class `name` for an index column, or the type's default class if `name` is empty.
 
