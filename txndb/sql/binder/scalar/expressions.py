@@ -44,6 +44,7 @@ from txndb.sql.binder.scalar.inline_subqueries import inlined
 from txndb.sql.binder.scalar.overloads import visible_functions
 from txndb.sql.binder.scalar.row_keys import bind_row_key
 from txndb.sql.binder.scalar.row_subqueries import RowQuery, equality_key
+from txndb.sql.binder.scalar.spelling import column_hint
 from txndb.sql.binder.scalar.srf import call_of
 from txndb.sql.binder.scalar.subqueries import guard_subqueries, outer_aggregate, with_applies
 from txndb.sql.binder.scalar.subscripts import bind_access, root_of, with_part
@@ -1168,12 +1169,20 @@ def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
         table = node.parts[-2]
         if any(one.has_table(table) for one in scope.enclosing_scopes()):
             return sql_error(
-                SqlState.UNDEFINED_COLUMN, f"column {'.'.join(node.parts)} does not exist", position=node.pos
+                SqlState.UNDEFINED_COLUMN,
+                f"column {'.'.join(node.parts)} does not exist",
+                hint=column_hint(scope, node.parts),
+                position=node.pos,
             )
         return sql_error(
             SqlState.UNDEFINED_TABLE, f'missing FROM-clause entry for table "{table}"', position=node.pos
         )
-    return sql_error(SqlState.UNDEFINED_COLUMN, f'column "{node.parts[0]}" does not exist', position=node.pos)
+    return sql_error(
+        SqlState.UNDEFINED_COLUMN,
+        f'column "{node.parts[0]}" does not exist',
+        hint=column_hint(scope, node.parts),
+        position=node.pos,
+    )
 
 
 _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
