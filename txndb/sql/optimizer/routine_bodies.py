@@ -20,7 +20,7 @@ from txndb.sql.binder.scalar.collations import find_collation, under_collation
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.binder.scalar.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scalar.fields import place_of_field
-from txndb.sql.binder.scalar.variables import TRANSITION, Variables, argument_slots
+from txndb.sql.binder.scalar.variables import TRANSITION, Slots, Variables, argument_slots
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.names import find_stored_type
@@ -173,7 +173,19 @@ def bind_body(
     return BoundBody(
         routine,
         declared,
-        Variables(slots, len(function.arguments), routine.conflict, is_uncorrected=is_uncorrected),
+        Variables(
+            slots, len(function.arguments), routine.conflict, is_uncorrected, _trigger_rows(slots, trigger)
+        ),
+    )
+
+
+def _trigger_rows(slots: Slots, trigger: TriggerDesc | None) -> tuple[tuple[int, int | None], ...]:
+    if trigger is None:
+        return ()
+    table = slots[("tg_relid",)]
+    return (
+        (slots[("new",)], table if trigger.timing == "AFTER" else None),
+        (slots[("old",)], table if trigger.timing in ("BEFORE", "AFTER") else None),
     )
 
 

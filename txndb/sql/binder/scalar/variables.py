@@ -23,8 +23,8 @@ from txndb.sql.catalog.descriptors import ArgumentDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in, transform_tree
-from txndb.sql.plan.expr import Expr, Param
-from txndb.sql.types.core import RECORD
+from txndb.sql.plan.expr import Call, Const, Expr, Param
+from txndb.sql.types.core import OID, RECORD
 from txndb.sql.types.representations import ValueKind
 
 Slots = Mapping[tuple[str, ...], int]
@@ -49,6 +49,8 @@ class Variables(msgspec.Struct, frozen=True):
     """How a name that matches both a variable and a column resolves: "use_column", "use_variable" or "error"."""
     is_uncorrected: bool = False
     """Whether the routine is immutable, and keeps the results that it had when it was stored (`compat`)."""
+    trigger_rows: tuple[tuple[int, int | None], ...] = ()
+    """The slots of NEW and OLD, each with the slot of its table's oid, or with None if the row is not stored."""
 
     def resolve(self, st: BindContext, node: ast.ColumnRef, column: Callable[[], Expr]) -> Expr:
         """Resolve a name to a variable or a column. `column` returns the column of that name, or raises."""
@@ -71,6 +73,10 @@ class Variables(msgspec.Struct, frozen=True):
         if fields and value.type == RECORD:
             raise not_assigned(node.parts[-2])
         if _lacks(st, value, fields):
+            for row, table in self.trigger_rows if fields == ("tableoid",) else ():
+                if isinstance(value, Param) and value.index == row:
+                    oid = Const(OID, 0) if table is None else Param(OID, table)
+                    return Call(OID, "tableoid", (value, oid), lambda _row, table_oid: table_oid, strict=True)
             raise sql_error(
                 SqlState.UNDEFINED_COLUMN,
                 f'record "{node.parts[-2]}" has no field "{fields[0]}"',
