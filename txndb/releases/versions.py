@@ -237,3 +237,8 @@ class Since:
 
     SETTLING_IN_ROUNDS: Final = 20
     """Gateways may defer settling a parallel commit, because leaseholders tell them when a request waits (rule M9)."""
+    WIDER_QUERIES: Final = 20
+    """Stored queries may define columns in ROWS FROM, rely on a key in grouping sets, and imply an arbiter's WHERE.
+
+    `json_to_record(NULL)` returns a row of NULLs.
+    """

@@ -87,7 +87,7 @@ def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Dat
 
 def row_reader(
     name: str, columns: Sequence[tuple[str, SqlType]]
-) -> Callable[[EvalContext, str], list[tuple[Datum, ...]]]:
+) -> Callable[[EvalContext, str | None], list[tuple[Datum, ...]]]:
     """Return the implementation of one of `ROW_FUNCTIONS` for a query's column definition list."""
     _, several = ROW_FUNCTIONS[name]
 
@@ -98,7 +98,9 @@ def row_reader(
             read_value(type_, given[column], ctx) if column in given else None for column, type_ in columns
         )
 
-    def rows(ctx: EvalContext, text: str) -> list[tuple[Datum, ...]]:
+    def rows(ctx: EvalContext, text: str | None) -> list[tuple[Datum, ...]]:
+        if text is None:
+            return [] if several else [(None,) * len(columns)]
         if not several:
             return [row(ctx, text)]
         must_be("[", text, f"call {name} on")

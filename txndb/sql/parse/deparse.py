@@ -352,7 +352,10 @@ class _Deparser:
                     f"ROWS FROM({self._list((n.call, *n.more_calls))})" if n.more_calls else self.sql(n.call)
                 )
                 columns = ", ".join(f"{quote_ident(d.name)} {self.sql(d.type)}" for d in n.definitions)
-                alias = (self.sql(n.alias) if n.alias else "AS ") + (columns and f"({columns})")
+                if n.defines_inside:
+                    calls = f"ROWS FROM({calls} AS ({columns}))"
+                    columns = ""
+                alias = (self.sql(n.alias) if n.alias else columns and "AS ") + (columns and f"({columns})")
                 return _words("LATERAL" * n.lateral, calls, "WITH ORDINALITY" * n.ordinality, alias)
             case ast.Join():
                 right = f"({self.sql(n.right)})" if isinstance(n.right, ast.Join) else self.sql(n.right)

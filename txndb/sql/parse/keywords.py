@@ -1,8 +1,8 @@
 """The keywords of the grammar, in PostgreSQL's categories (see appendix C of its manual, "SQL Key Words").
 
-A `RESERVED` word can serve as a name only after AS or after a dot. A `TYPE_OR_FUNCTION` word can also name a function
-(before a parenthesis) or a type. Every other keyword is an identifier wherever the grammar has no use for it as a
-keyword.
+A `RESERVED` word can serve as a name only after AS, after a dot, or as one of the `BARE_LABELS`.
+A `TYPE_OR_FUNCTION` word can also name a function (before a parenthesis) or a type. Every other keyword is an
+identifier wherever the grammar has no use for it as a keyword.
 """
 
 from __future__ import annotations
@@ -59,3 +59,9 @@ UNRESERVED: Final = words(
 )
 
 KEYWORDS: Final = RESERVED | TYPE_OR_FUNCTION | UNRESERVED
+
+BARE_LABELS: Final = (RESERVED | TYPE_OR_FUNCTION | words("AT BETWEEN ESCAPE OPERATOR")) - words(
+    """ARRAY AS CREATE EXCEPT FETCH FOR FROM GRANT GROUP HAVING INTERSECT INTO ISNULL LIMIT NOTNULL OFFSET ON ORDER
+    OVERLAPS RETURNING TO UNION WHERE WINDOW WITH"""
+)
+"""The reserved words and operators that can name an output column without AS."""

@@ -8,7 +8,7 @@ grammar can use it: distinguishing PostgreSQL's 400 keywords from identifiers ne
 Invariants
  1. A word is read as a keyword if the current state has an action for that keyword. Where an identifier would fit too,
     the next token can decide (`_NEEDS_NEXT`). Otherwise the word is read as IDENT or LABEL, if its keyword category
-    allows that.
+    allows that. One of the `BARE_LABELS` is an IDENT where it ends an item of a select list.
  2. An action is called as `action(ctx, pos, *children)`, where `pos` is the 1-based position of the rule's first token.
  3. The stacks are lists, so nesting costs no Python recursion.
  4. A rule whose action is `unsupported_…` ends the parse with its error as soon as its tokens are read.
@@ -30,7 +30,7 @@ from txndb.errors import InternalError
 from txndb.resources.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.actions.context import ParseContext
-from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, UNRESERVED
+from txndb.sql.parse.keywords import BARE_LABELS, KEYWORDS, RESERVED, TYPE_OR_FUNCTION, UNRESERVED, words
 from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, grammar_hash
 from txndb.sql.parse.tokens import Token, syntax_error
 
@@ -103,7 +103,11 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
 Each entry gives those words and the new token kind. For example, NOT before BETWEEN becomes NOT_LA. AS OF must also be
 followed by SYSTEM, and WITH TIME by ZONE. WITH before UNIQUE has a token of its own.
 """
-
+_AFTER_TARGET: Final = words(
+    """COMMA RPAR SEMICOLON EOF FROM INTO WHERE GROUP HAVING WINDOW ORDER LIMIT OFFSET FETCH FOR UNION INTERSECT EXCEPT
+    ON RETURNING WITH"""
+)
+"""The tokens that can follow an item of a select list."""
 
 Action = Callable[..., Any]
 
@@ -168,6 +172,9 @@ class Parser:
                     starts.append(start)
                     states.append(state)
                     continue
+            if kind in BARE_LABELS and tokens[at + 1][0] in _AFTER_TARGET and self._expects_alias(states):
+                kind = "IDENT"
+                word = False
             while True:
                 state = states[-1]
                 row = action_rows[state]
@@ -204,6 +211,23 @@ class Parser:
                 starts.append(start)
                 states.append(goto_rows[states[-1]][origin])
         raise InternalError("the parser ran out of tokens before the end-of-input token")
+
+    def _expects_alias(self, states: list[int]) -> bool:
+        """Whether an identifier would now be read as the alias of an output column."""
+        tables = self._tables
+        depth = len(states)
+        pushed = [states[-1]]  # The reductions are tried on the stack `states[: depth - 1] + pushed`.
+        while (act := tables.actions[pushed[-1]].get("IDENT")) is not None and act < 0:
+            rule = tables.rules[~act]
+            kept = len(pushed) - rule.size
+            if kept > 0:
+                del pushed[kept:]
+            else:
+                depth += kept - 1
+                pushed = [states[depth - 1]]
+            pushed.append(tables.gotos[pushed[-1]][rule.origin])
+        after = 0 if act is None else tables.actions[act].get("COMMA", 0)
+        return after < 0 and tables.rules[~after].action == "target_alias"
 
     def _raise_if_unsupported(
         self, row: dict[str, int], starts: list[int], ctx: ParseContext, token: Token

@@ -147,7 +147,9 @@ class Restorer:
                 alias = fields["alias"]
                 fields["alias"] = None if alias == ast.Alias(fields["name"].name) else alias
             case "from function" if fields["definitions"]:
-                fields["alias"] = ast.Alias(fields["alias"].name)
+                defined = tuple(definition.name for definition in fields["definitions"])
+                if fields["alias"].columns == defined:
+                    fields["alias"] = ast.Alias(fields["alias"].name)
             case "insert" | "update" | "delete" | "merge":
                 alias = fields["alias"]
                 fields["alias"] = alias.name if alias and alias.name != fields["table"].name else None

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.query.grouping_sets import group_by_sets
 from txndb.sql.binder.query.joins import PRESENT
 from txndb.sql.binder.scalar.expressions import ExprBinder
@@ -66,7 +67,14 @@ def group(
     if sets is None:
         varied = _distinct(k for k in keys if not isinstance(k, Const | Param))
         keys = varied or keys[:1]  # keep one constant key, so that an empty input yields no group
-        keys += _dependent_columns(plan, keys, exprs, binder)
+        keys += _dependent_columns(plan, keys, keys, exprs, binder)
+    else:
+        common = [key for place, key in enumerate(keys) if all(place in held for held in sets)]
+        _check_groupings(_found(exprs, Grouping), keys, binder)  # They may not name a dependent column.
+        if dependent := _dependent_columns(plan, common, keys, exprs, binder):
+            st.check_storable("an ungrouped column beside grouping sets", Since.WIDER_QUERIES)
+            sets = [[*held, *range(len(keys), len(keys) + len(dependent))] for held in sets]
+            keys = keys + dependent
     plan, groups = _computed_once(st, plan, keys)
     aggregates = _found(exprs, Aggregate)
     groupings = _found(exprs, Grouping)
@@ -175,9 +183,11 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: l
     return plan
 
 
-def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binder: ExprBinder) -> list[Expr]:
-    """Return the ungrouped columns that are functionally dependent on a grouped primary key."""
-    key_ids = {k.id for k in keys if isinstance(k, Col)}
+def _dependent_columns(
+    plan: Logical, common: list[Expr], keys: list[Expr], exprs: list[Expr], binder: ExprBinder
+) -> list[Expr]:
+    """Return the ungrouped columns that depend on a primary key among `common`, the keys of every grouping set."""
+    key_ids = {k.id for k in common if isinstance(k, Col)}
     allowed: dict[int, int] = {}
     for scan in _scans(plan):
         table: TableDesc = scan.table

@@ -598,7 +598,8 @@ def defined_rows(
         raise sql_error(SqlState.SYNTAX_ERROR, message, position=definitions[0].pos)
     columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
     arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], Coercion.IMPLICIT)
-    rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, True, "s", "session")
+    is_strict = st.cluster_version < Since.WIDER_QUERIES  # Older nodes return no record for NULL.
+    rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, is_strict, "s", "session")
     return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
 
 

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from txndb.errors import FeatureNotSupportedError
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
 from txndb.sql.parse.actions.queries import Row
@@ -42,18 +43,29 @@ def table_sample(
     return ast.SampledTable(ast.TableRef(name, alias, pos=pos), method, tuple(args), seed, pos=pos)
 
 
+def rows_function(
+    ctx: ParseContext, pos: int, call: ast.FunctionCall, columns: list[ast.ColumnType] | None
+) -> tuple[ast.FunctionCall, tuple[ast.ColumnType, ...]]:
+    return call, tuple(columns or ())
+
+
 def rows_from(
     ctx: ParseContext,
     pos: int,
     rows: Token,
     from_: Token,
-    calls: list[Any],
+    functions: list[tuple[ast.FunctionCall, tuple[ast.ColumnType, ...]]],
     ordinality: bool | None,
     alias: ast.Alias | None,
 ) -> ast.FromItem:
     if rows.value != "rows":
         raise ctx.fail(from_.start + 1)
-    return ast.FunctionRef(calls[0], alias, False, bool(ordinality), tuple(calls[1:]), pos=pos)
+    calls, definitions = zip(*functions, strict=True)
+    if len(calls) > 1 and any(definitions):
+        raise FeatureNotSupportedError(
+            "column definition lists in ROWS FROM with several functions are not supported", position=pos
+        )
+    return ast.FunctionRef(calls[0], alias, False, bool(ordinality), calls[1:], definitions[0], pos=pos)
 
 
 def table_function(

@@ -75,7 +75,20 @@ def query_with_tail(
     if with_ties and not order_by:
         raise sql_error(SqlState.SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause")
     ctes = tuple(with_ or ())
+    # These clauses belong to the SELECT in the parentheses, so they may name its tables.
+    while (
+        (order_by or locking)
+        and isinstance(body, ast.Query)
+        and not _has_tail(body)
+        and not (ctes and body.with_)
+    ):
+        ctes = ctes or body.with_
+        body = body.body
     return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
+
+
+def _has_tail(query: ast.Query) -> bool:
+    return bool(query.order_by or query.limit or query.offset or query.locking)
 
 
 def intersect(

@@ -510,6 +510,11 @@ class FunctionRef(FromItem, frozen=True, eq=False):
     definitions: tuple[ColumnType, ...] = ()
     """The column definition list, as in `AS x(a int, b text)`."""
 
+    @property
+    def defines_inside(self) -> bool:
+        """Whether the column definition list can be written only inside ROWS FROM."""
+        return bool(self.definitions and (self.ordinality or (self.alias and self.alias.columns)))
+
 
 class Join(FromItem, frozen=True, eq=False):
     """A join. A CROSS join has neither ON nor USING. `using` is () without USING. A parenthesized join may have an
