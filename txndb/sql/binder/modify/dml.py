@@ -17,9 +17,11 @@ from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import list_node, type_node
 from txndb.sql.binder.definitions.restorer import restore
 from txndb.sql.binder.modify.fk_relations import use_children, use_parents
+from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.modify.returning import Returning, bind_returning
 from txndb.sql.binder.modify.targets import DmlTarget
 from txndb.sql.binder.query.from_clause import bind_from, make_scan, over_columns
@@ -124,7 +126,7 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
     if column.identity:
         return assign(st, identity_value(st, column.sequence_id), column)
     default = column.default
-    if column.domain_id and default is None:
+    if column.domain_id and default is None and column.generated is None:
         domain = st.catalog.by_id(column.domain_id)
         default = (
             domain.default if isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid else None
@@ -391,6 +393,11 @@ class DmlBinder:
             return ()
         return self._inferred(table, unique, node, scope)
 
+    def _is_implied(self, predicate: Expr, given: list[Expr]) -> bool:
+        if self.st.resolver is not None and self.st.cluster_version < Since.WIDER_QUERIES:
+            return all(part in given for part in _conjuncts(predicate))  # Older nodes can prove no more.
+        return implies(And(BOOL, tuple(given)), predicate)
+
     def _inferred(
         self, table: TableDesc, unique: list[IndexDesc], node: ast.OnConflict, scope: Scope
     ) -> tuple[int, ...]:
@@ -421,7 +428,7 @@ class DmlBinder:
             for index in unique
             if (index is not table.primary or table.has_primary_key)
             and _is_conflict_target([value(position) for position in index.columns], wanted)
-            and (index.where < 0 or all(part in given for part in _conjuncts(value(index.where))))
+            and (index.where < 0 or self._is_implied(value(index.where), given))
         )
         if not found:
             raise sql_error(
