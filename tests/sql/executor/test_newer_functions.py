@@ -110,3 +110,28 @@ def test_definitions_cannot_use_newer_expressions_until_the_cluster_is_upgraded(
             assert (await outcome(session, body.format(query))).error == ""
 
     run_async(run())
+
+
+@pytest.mark.parametrize(
+    ("query", "error"),
+    [
+        ("SELECT * FROM ROWS FROM (json_to_record('{}') AS (a int)) WITH ORDINALITY", "0A000"),
+        ("SELECT a FROM t GROUP BY id, ROLLUP (b)", "0A000"),
+        ("INSERT INTO t VALUES (1) ON CONFLICT (a) WHERE b > 1 DO NOTHING", "42P10"),
+    ],
+)
+def test_definitions_cannot_use_wider_queries_until_the_cluster_is_upgraded(query, error):
+    async def run():
+        database = Database(version=Since.WIDER_QUERIES - 1)
+        session = await database.session()
+        await session.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int)")
+        await session.execute("CREATE UNIQUE INDEX ON t (a) WHERE b > 0")
+        definition = f"CREATE PROCEDURE p() BEGIN ATOMIC {query}; END"
+        assert (await outcome(session, query)).error == ""
+        assert (await outcome(session, definition)).error == error
+        await database.upgrade(Since.WIDER_QUERIES)
+        assert (await outcome(session, definition)).error == ""
+        await session.execute("DELETE FROM t")
+        assert (await outcome(session, "CALL p()")).error == ""
+
+    run_async(run())
