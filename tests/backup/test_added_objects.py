@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.backup.databases import code, rows
+from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
 from tests.support.sql.harness import Database, error_of, run_async
@@ -10,11 +10,12 @@ from txndb.releases.versions import Since
 
 
 @pytest.mark.parametrize("target", ["", "TABLE t"])
-def test_added_objects_are_restored_under_new_ids(one, other, tmp_path, target):
+@pytest.mark.parametrize("schema", ["public", "pg_catalog"])
+def test_added_objects_are_restored_under_new_ids(one, other, tmp_path, target, schema):
     one.execute(
         "CREATE EXTENSION earthdistance CASCADE; CREATE TYPE span AS RANGE (SUBTYPE = text);"
-        "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = snowball, LANGUAGE = german);"
-        "CREATE TEXT SEARCH CONFIGURATION c (PARSER = default);"
+        f"CREATE TEXT SEARCH DICTIONARY {schema}.d (TEMPLATE = snowball, LANGUAGE = german);"
+        f"CREATE TEXT SEARCH CONFIGURATION {schema}.c (PARSER = default);"
         "ALTER TEXT SEARCH CONFIGURATION c ADD MAPPING FOR word WITH d;"
         "CREATE TABLE t (s span DEFAULT span('a', 'b'), l regconfig DEFAULT 'c', e earth DEFAULT ll_to_earth(0, 0));"
         "INSERT INTO t DEFAULT VALUES"
@@ -51,3 +52,25 @@ def test_added_objects_are_refused_before_the_cluster_upgrade(statement):
         assert (await error_of(session, statement)).code == "0A000"
 
     run_async(run())
+
+
+def test_search_objects_in_pg_catalog_are_refused_before_the_cluster_upgrade():
+    async def run():
+        session = await Database(version=Since.SEARCH_OBJECTS_IN_CATALOG - 1).session()
+        statement = "CREATE TEXT SEARCH CONFIGURATION pg_catalog.c (COPY = simple)"
+        assert (await error_of(session, statement)).code == "0A000"
+
+    run_async(run())
+
+
+def test_only_a_superuser_restores_a_search_object_into_pg_catalog(one):
+    one.execute(
+        "CREATE TEXT SEARCH CONFIGURATION pg_catalog.c (COPY = simple); CREATE TABLE t (l regconfig DEFAULT 'c');"
+        "CREATE ROLE ann; GRANT CREATE ON SCHEMA public TO ann;"
+        "ALTER TABLE t OWNER TO ann; ALTER TEXT SEARCH CONFIGURATION c OWNER TO ann"
+    )
+    restore = f"RESTORE TABLE t {now(one)}"
+    one.execute("DROP TABLE t; DROP TEXT SEARCH CONFIGURATION c; SET ROLE ann")
+    assert code(one, restore) == "42501"
+    one.execute("RESET ROLE")
+    one.execute(restore)

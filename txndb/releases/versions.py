@@ -242,3 +242,5 @@ class Since:
 
     `json_to_record(NULL)` returns a row of NULLs.
     """
+    SEARCH_OBJECTS_IN_CATALOG: Final = 20
+    """Users' text search configurations and dictionaries may be in the schema `pg_catalog`."""

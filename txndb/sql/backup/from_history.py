@@ -22,12 +22,14 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT, CREATE, EXECUTE
 from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
     DatabaseDesc,
     Descriptor,
     ExtensionDesc,
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
+    SearchDesc,
     SequenceDesc,
     SubscriptionDesc,
     TableDesc,
@@ -147,6 +149,8 @@ def _check_destinations(c: DdlContext, selection: Selection) -> None:
         if isinstance(made, DatabaseDesc) and not c.acl_checker.has_attribute("createdb"):
             raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to create database")
         database_id = selection.id_here(getattr(made, "database_id", 0))
+        if database_id and isinstance(made, SearchDesc) and made.schema_id == PG_CATALOG_OID:
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for schema pg_catalog")
         checker = AclChecker(c.catalog, database_id, c.info.role_id)
         needed = [(getattr(made, "database_id", 0), CONNECT)] if database_id != c.info.database_id else []
         if database_id and not selection.filled:

@@ -13,7 +13,12 @@ from typing import Final
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.catalog.descriptors import SearchConfigurationDesc, SearchDesc, SearchDictionaryDesc
+from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
+    SearchConfigurationDesc,
+    SearchDesc,
+    SearchDictionaryDesc,
+)
 from txndb.sql.catalog.extensions import extension_schema
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
@@ -39,6 +44,10 @@ def find_search_oid(context: CatalogContext, kind: str, parts: Sequence[str]) ->
         return oid
     catalog = context.catalog
     here = context.info.database_id
+    if schemas in ([], ["pg_catalog"]) and (
+        stored := catalog.search_object(here, DESCRIPTORS[kind], name, PG_CATALOG_OID)
+    ):
+        return stored.id
     for schema in catalog.schemas_named(
         here, context.info.schemas_to_search(catalog, next(iter(schemas), None))
     ):

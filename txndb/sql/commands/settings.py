@@ -12,7 +12,13 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
-from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, SearchConfigurationDesc, Setting
+from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
+    DatabaseDesc,
+    RoleDesc,
+    SearchConfigurationDesc,
+    Setting,
+)
 from txndb.sql.catalog.name_lists import setting_text
 from txndb.sql.catalog.names import split_name
 from txndb.sql.catalog.parameters import SETTINGS
@@ -85,6 +91,8 @@ async def _qualified_configuration(session: Session, block: Block | None, value:
         if oid is None:
             raise SETTINGS["default_text_search_config"].invalid(value)
         stored = catalog.by_id(oid)
+        if isinstance(stored, SearchConfigurationDesc) and stored.schema_id == PG_CATALOG_OID:
+            return f"pg_catalog.{qualified(catalog, stored)}"
         return qualified(catalog, stored, ()) if isinstance(stored, SearchConfigurationDesc) else value
 
 

@@ -15,6 +15,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.scope import must_be_here, target_schema_id
 from txndb.sql.catalog.descriptors import (
+    PG_CATALOG_OID,
     SearchConfigurationDesc,
     SearchDesc,
     SearchDictionaryDesc,
@@ -36,6 +37,7 @@ from txndb.sql.parse.ast.definitions import (
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.search.configurations import (
     ESTONIAN_OIDS,
+    NAMES,
     NOUNS,
     SKIPPED_TYPES,
     TOKEN_TYPES,
@@ -93,10 +95,27 @@ def find_search_object(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Searc
     return stored
 
 
+def _check_schema(c: DdlContext, schema_id: int, position: int) -> None:
+    """Keep `pg_catalog` to superusers, because its objects hide those of every search path."""
+    if schema_id == PG_CATALOG_OID:
+        if not c.acl_checker.superuser:
+            raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied for schema pg_catalog")
+        c.needs("text search objects in pg_catalog", position, Since.SEARCH_OBJECTS_IN_CATALOG)
+
+
+def _is_taken(c: DdlContext, kind: str, name: str, schema_id: int) -> bool:
+    if schema_id == PG_CATALOG_OID and name in NAMES[kind].values():
+        return True
+    return c.catalog.search_object(c.info.database_id, DESCRIPTORS[kind], name, schema_id) is not None
+
+
 async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
     c.needs("text search configurations and dictionaries", node.pos, Since.SEARCH_OBJECTS)
     must_be_here(c.info, node.name)
-    place = c.info.database_id, target_schema_id(c.catalog, c.info, node.name), node.name.name
+    is_in_catalog = node.name.schema == "pg_catalog"
+    schema_id = PG_CATALOG_OID if is_in_catalog else target_schema_id(c.catalog, c.info, node.name)
+    _check_schema(c, schema_id, node.pos)
+    place = c.info.database_id, schema_id, node.name.name
     made: SearchDesc
     if node.kind == ObjectKind.SEARCH_CONFIGURATION:
         made = SearchConfigurationDesc(0, *place, _stored_mappings(_first_mappings(c, node.options)))
@@ -105,7 +124,7 @@ async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
         made = SearchDictionaryDesc(0, *place, _template(node.options), options)
         _check_options(c, made, node.pos)
     kind = SEARCH_KINDS[node.kind]
-    if c.catalog.search_object(made.database_id, DESCRIPTORS[kind], made.name, made.schema_id):
+    if _is_taken(c, kind, made.name, schema_id):
         # PostgreSQL reports this as a violation of its catalog's index, and scripts catch that error.
         raise sql_error(SqlState.UNIQUE_VIOLATION, f'{NOUNS[kind]} "{made.name}" already exists')
     c.apply([c.owned(replace(made, id=await c.new_oid()))])
@@ -114,13 +133,13 @@ async def create_object(c: DdlContext, node: CreateSearchObject) -> str:
 
 def rename_search_object(c: DdlContext, node: ast.Rename) -> None:
     stored = find_search_object(c, node.kind, node.name)
-    name, schema_id = (
-        (stored.name, c.find_schema(node.new).id) if node.schema else (node.new, stored.schema_id)
-    )
-    if c.catalog.search_object(stored.database_id, type(stored), name, schema_id) not in (
-        None,
-        node.schema and stored,
-    ):
+    name, schema_id = node.new, stored.schema_id
+    if node.schema:
+        name = stored.name
+        schema_id = PG_CATALOG_OID if node.new == "pg_catalog" else c.find_schema(node.new).id
+    _check_schema(c, schema_id, node.pos)
+    stays = node.schema and schema_id == stored.schema_id
+    if not stays and _is_taken(c, SEARCH_KINDS[node.kind], name, schema_id):
         raise sql_error(SqlState.DUPLICATE_OBJECT, f'{stored.KIND.name} "{name}" already exists')
     c.apply([replace(stored, name=name, schema_id=schema_id)])
 
