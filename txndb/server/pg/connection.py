@@ -283,6 +283,8 @@ class PgConnection:
         try:
             try:
                 if await greeter.log_in(self):
+                    assert self._session is not None
+                    self._session.notices.on_waiting = self._schedule_notices
                     await self._run_message_loop()
             except GoneError:
                 return
@@ -347,7 +349,6 @@ class PgConnection:
         fast_path = self._fast_path = FastPath(
             stream, session, self._server.codecs, self._statements, self._portals, self._finish_fast_path
         )
-        session.notices.on_waiting = self._schedule_notices
         turn = 0
         while True:
             if stream.gone:

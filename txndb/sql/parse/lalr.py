@@ -161,6 +161,8 @@ class Parser:
             kind = token[0]
             if kind == "SEMICOLON":
                 kind = "EOF"
+            elif kind in BARE_LABELS and tokens[at + 1][0] in _AFTER_TARGET and self._expects_alias(states):
+                kind = "IDENT"
             word = kind in KEYWORDS
             ctx.lookahead = token
             if kind in _CONSTANTS and tokens[at + 1][0] in _AFTER_CONSTANT:
@@ -172,9 +174,6 @@ class Parser:
                     starts.append(start)
                     states.append(state)
                     continue
-            if kind in BARE_LABELS and tokens[at + 1][0] in _AFTER_TARGET and self._expects_alias(states):
-                kind = "IDENT"
-                word = False
             while True:
                 state = states[-1]
                 row = action_rows[state]
@@ -185,10 +184,7 @@ class Parser:
                     if kind == "EOF" and state == tables.end:
                         return values[-1]
                     self._raise_if_unsupported(row, starts, ctx, token)
-                    if kind in TYPE_OR_FUNCTION and "INTEGER" in row:
-                        # PostgreSQL reads this word as a function name, so it reports the error at the next token.
-                        token = tokens[at + 1]
-                    raise syntax_error(sql, token)
+                    raise syntax_error(sql, _blamed_token(tokens, at, kind, row))
                 if act >= 0:
                     states.append(act)
                     values.append(token)
@@ -242,6 +238,11 @@ class Parser:
                 _origin, size, action, _keep = self._rules[~act]
                 assert action is not None
                 action(ctx, starts[-size] if size else token.start + 1)
+
+
+def _blamed_token(tokens: list[Token], at: int, kind: str, row: dict[str, int]) -> Token:
+    """Return the token of a syntax error. That is the next one if PostgreSQL reads this word as a function's name."""
+    return tokens[at + 1] if kind in TYPE_OR_FUNCTION and "INTEGER" in row else tokens[at]
 
 
 def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
