@@ -172,7 +172,13 @@ class AnnouncedLocks:
                 continue
             if user.uses(lock.wanted):
                 yield user, attempt, False
-            elif self._goes_first(user, self.waiters.get(user), lock):
+                continue
+            waiter = self.waiters.get(user)
+            # A waiter keeps its place while it plans again, but may then queue for a lock of this request's owner.
+            has_moved_on = waiter is not None and (
+                attempt.waits.pending_request or attempt.waits.requests_metadata_lock
+            )
+            if not has_moved_on and self._goes_first(user, waiter, lock):
                 yield user, attempt, True
 
     def _goes_first(self, user: UserLease, waiter: Waiter | None, lock: AnnouncedLock) -> bool:
