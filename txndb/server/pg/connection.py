@@ -641,9 +641,8 @@ class PgConnection:
         assert self._session is not None
         self._skipping = False
         try:
-            with (
-                self._session.notices.withheld()
-            ):  # Sending one would flush the CommandComplete (invariant 4).
+            # Sending a notice would flush the CommandComplete (invariant 4).
+            with self._session.notices.withheld():
                 await self._session.sync()
         except Exception as error:  # noqa: BLE001 - see invariant 6
             self.stream.withdraw_complete()

@@ -178,9 +178,8 @@ class BatchedStatement:
             self._seen.clear()
             steps = executable.by_key.run(self)
         try:
-            has_notices = (
-                self.context.notices.position > self.mark.notice_position
-            )  # A restart might repeat them.
+            # A restart might repeat the notices.
+            has_notices = self.context.notices.position > self.mark.notice_position
             if self._calls > CALLS_MAX or has_notices:
                 raise NeedsExecutorError
             if executable.handles_large_values:
