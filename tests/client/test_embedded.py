@@ -14,6 +14,7 @@ import pytest
 import txndb
 from tests.support.skips import Capability, require
 from txndb.client.target import parse_target
+from txndb.host.platform import thread_names
 from txndb.server.disk.datadir import DataDir
 from txndb.tools.localcluster import LocalCluster
 
@@ -224,3 +225,12 @@ def test_directory_opens_as_an_embedded_database_only_until_its_node_has_a_peer(
         cluster.restart(first)
         with txndb.connect(first.url) as conn:
             assert conn.execute("TABLE kept").fetchall() == [(7,)]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the native threads of a process")
+def test_thread_that_one_listing_skips_is_found_before_a_fork(monkeypatch):
+    """Linux does that about once in a few thousand listings, if another thread ends meanwhile."""
+    listings = [[]]
+    listdir = os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listings.pop() if listings else listdir(path))
+    assert Path("/proc/self/comm").read_text().strip() in thread_names()

@@ -389,11 +389,19 @@ def lower_thread_priority(niceness: int) -> None:
         os.nice(niceness)
 
 
+def _thread_ids() -> list[str]:
+    """List the threads until two listings agree. Linux may skip a live thread if another one ends meanwhile."""
+    earlier = None
+    while (tasks := os.listdir("/proc/self/task")) != earlier:
+        earlier = tasks
+    return tasks
+
+
 def thread_names() -> list[str]:
     """Return the names of all threads of this process, including native ones. Outside Linux the list is empty."""
     names = []
     with suppress(OSError):
-        for task in os.listdir("/proc/self/task"):
+        for task in _thread_ids():
             with suppress(OSError):  # The thread may have ended meanwhile.
                 names.append(Path(f"/proc/self/task/{task}/comm").read_text(errors="replace").strip())
     return names
