@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-# --- shown from here
 import pytest
 
 from txndb.client import Connection, run_transaction
@@ -47,6 +46,7 @@ def shop_totals(shop: SimulatedCluster) -> tuple[int, int, int]:
     return left, money, orders
 
 
+# --- shown from here
 @pytest.mark.parametrize("failing", range(1, STATEMENTS + 1))
 def test_order_is_placed_once_despite_retry_errors(shop: SimulatedCluster, failing: int) -> None:
     """The transaction fails twice with 40001 at statement `failing`, and then commits."""
@@ -54,6 +54,9 @@ def test_order_is_placed_once_despite_retry_errors(shop: SimulatedCluster, faili
     place_order(shop.connect(), 1)
     assert plan.fired == 2
     assert shop_totals(shop) == (2, 95, 1)
+
+
+# --- to here
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
@@ -65,9 +68,6 @@ def test_an_order_survives_the_loss_of_any_node(shop: SimulatedCluster, node: in
     place_order(connection, 2)
     shop.restart(node)
     assert shop_totals(shop) == (1, 90, 2)
-
-
-# --- to here
 
 
 def test_order_for_a_sold_out_item_fails(shop: SimulatedCluster) -> None:
