@@ -1,7 +1,9 @@
 """Reads the statements of PostgreSQL's regression tests, which are psql scripts.
 
-Of psql's commands, only reconnecting and naming a data file are interpreted. Statements that use other psql variables
-are left out, which includes those that need a C library or write files on the server.
+Of psql's commands, only reconnecting, copying from the script, and setting a variable to a constant or to the name of a
+data file are interpreted. Statements that use other psql variables are left out, which includes those that need a C
+library or write files on the server. So are those that psql sends with parameters, and those that could make a
+subscription connect to a publisher.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ from typing import NamedTuple
 from txndb.shell.statements import copies_in, is_blank, pieces, spans, split_command
 
 SETUP = "test_setup"
-LEFT_OUT = re.compile(rf"{SETUP}|subscription|object_address|psql.*|collate\..*|euc_kr|tablespace")
-"""These files define subscriptions, test psql, or depend on the server's locales, encoding or directories."""
+PLPGSQL_DIRECTORY = "../../pl/plpgsql/src"
+CONSTANT = re.compile(r"\\set (\w+) '((?:[^']|'')*)'")
+DISCARDS_STATEMENT = re.compile(r"\\(bind|bind_named|parse|gdesc|sendpipeline|watch|r)\b")
 DATA_FILE = re.compile(r"\\set filename :abs_srcdir '/(data/.*)'")
 FROM_FILE = re.compile(r"FROM :'filename'", re.IGNORECASE)
 
@@ -30,9 +33,20 @@ RECONNECT = Statement("\\connect")
 
 
 def scheduled_files(directory: Path) -> list[str]:
-    """Return the names of the files to run, in the order of PostgreSQL's schedule."""
+    """Return the names of the files to run, in the order of PostgreSQL's schedule, and then those of PL/pgSQL."""
     groups = re.findall(r"^test: (.*)", (directory / "parallel_schedule").read_text("utf-8"), re.MULTILINE)
-    return [name for group in groups for name in group.split() if not LEFT_OUT.fullmatch(name)]
+    plpgsql = sorted(path.stem for path in (directory / PLPGSQL_DIRECTORY).glob("sql/*.sql"))
+    return [name for group in groups for name in group.split() if name != SETUP] + plpgsql
+
+
+def may_connect(text: str) -> bool:
+    """Return whether a statement could make a subscription connect, even later, when its slot is dropped."""
+    words = " ".join(text.lower().split())
+    if "create subscription" in words:
+        return not ("connect = false" in words and "slot_name = none" in words)
+    return "alter subscription" in words and bool(
+        re.search(r"enable|publication|slot_name = '|failover", words)
+    )
 
 
 def uses_variable(text: str) -> bool:
@@ -70,19 +84,31 @@ def has_inline_data(following: list[str]) -> bool:
 
 
 def read_statements(directory: Path, name: str) -> Iterator[Statement]:
-    lines = (directory / "sql" / f"{name}.sql").read_text("utf-8").replace("\\;", ";").split("\n")
+    if name.startswith("plpgsql_"):
+        directory /= PLPGSQL_DIRECTORY
+    lines = (
+        (directory / "sql" / f"{name}.sql")
+        .read_text("utf-8", "surrogateescape")
+        .replace("\\;", ";")
+        .split("\n")
+    )
+    constants: dict[str, str] = {}
     unread = iter(enumerate(lines, start=1))
     pending = ""
     data_file = None
     for number, line in unread:
-        pending += f"{line}\n"
+        pending += constants.get(line, line) + "\n"
         if ";" not in line and "\\" not in line:
             continue
         pending, command = split_command(pending)
         if command.startswith("\\set filename"):
             match = DATA_FILE.match(command)
             data_file = directory / match[1] if match else None
-        elif command.startswith("\\g") and not is_blank(pending):
+        elif constant := CONSTANT.fullmatch(command):
+            constants[f":{constant[1]};"] = constant[2].replace("''", "'") + ";"
+        elif DISCARDS_STATEMENT.match(command):
+            pending = ""
+        elif command.startswith(("\\g", "\\crosstabview")) and not is_blank(pending):
             pending += ";"
         elif command.split()[:1] == ["\\c"]:
             yield RECONNECT
@@ -95,5 +121,5 @@ def read_statements(directory: Path, name: str) -> Iterator[Statement]:
             elif copies_in(text) and has_inline_data(lines[number:]):
                 rows = takewhile(lambda row: row != "\\.\n", (f"{row}\n" for _, row in unread))
                 yield Statement(text, "".join(rows).encode())
-            elif not uses_variable(text):
+            elif not uses_variable(text) and not may_connect(text):
                 yield Statement(text)
