@@ -74,3 +74,43 @@ def test_template_copy_renumbers_values():
         assert (await error_of(source, "DROP ROLE keeper")).detail == "objects in database x"
 
     run_async(run())
+
+
+WITH_FUNCTIONS = """
+    CREATE TABLE t (c regclass PRIMARY KEY); CREATE TABLE offsets AS SELECT 1 AS n;
+    CREATE FUNCTION shifted(c regclass) RETURNS int8 IMMUTABLE LANGUAGE sql AS 'SELECT c::oid::int8 + n FROM offsets';
+    CREATE UNIQUE INDEX by_function ON t (shifted(c)); INSERT INTO t VALUES ('t')"""
+BY_FUNCTION = "SELECT c::text FROM t WHERE shifted(c) = 't'::regclass::oid::int8 + 1"
+IS_VALID = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_function'::regclass"
+
+
+@pytest.mark.parametrize("can_run", [True, False])
+def test_copied_index_on_a_users_function_is_rebuilt_or_left_invalid(can_run):
+    async def run():
+        db = Database()
+        source = await db.session()
+        assert not (await outcome(source, WITH_FUNCTIONS)).error
+        if not can_run:
+            await source.execute("DROP TABLE offsets")
+        await source.execute("CREATE DATABASE x TEMPLATE defaultdb")
+        assert (await outcome(source, "SELECT current_database()")).rows == [["defaultdb"]]
+        copy = await db.session("x")
+        assert (await outcome(copy, f"{IS_VALID} AND indisvalid = {can_run}")).rows
+        if not can_run:
+            await copy.execute("CREATE TABLE offsets AS SELECT 1 AS n")
+            await copy.execute("REINDEX INDEX by_function")
+        assert (await outcome(copy, f"SET enable_seqscan = off; {BY_FUNCTION}")).rows == [["t"]]
+
+    run_async(run())
+
+
+def test_restored_index_on_a_users_function_is_rebuilt(tmp_path, other):  # noqa: F811
+    with txndb.connect(":memory:", autocommit=True) as conn:
+        for statement in WITH_FUNCTIONS.split(";"):
+            conn.execute(statement)
+        conn.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    other.execute("CREATE ROLE first")
+    other.execute(f"RESTORE DATABASE defaultdb FROM '{tmp_path}'")
+    other.execute("SET enable_seqscan = off")
+    assert rows(other, BY_FUNCTION) == [("t",)]
+    assert rows(other, IS_VALID) == [(True,)]

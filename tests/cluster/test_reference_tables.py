@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
@@ -264,3 +266,24 @@ def test_a_deadlock_through_the_commit_of_a_write_is_found():
     world.execute(older, "SELECT pg_advisory_xact_lock(1)", "COMMIT")
     assert committing.exception().code == "40P01"
     assert world.at(3, PRICE) == [(10,)]
+
+
+def test_moving_a_table_in_and_out_under_writes_neither_stalls_nor_fails_its_users():
+    world, *sessions = shop()
+    durations_us = []
+
+    async def repeat(session, *transactions):
+        for statement in transactions * 6:
+            began_us = world.loop.now_us
+            for sql in (READ_COMMITTED, statement, "COMMIT"):
+                await session.execute(sql)
+                await asyncio.sleep(0.01)
+            durations_us.append(world.loop.now_us - began_us)
+
+    moves = [f"ALTER TABLE products SET TABLESPACE {name}" for name in ("pg_default", "txndb_reference")]
+    tasks = [world.start(repeat(world.connect(2), *moves))]
+    tasks += [world.start(repeat(session, RAISE, PRICE)) for session in sessions]
+    for task in tasks:
+        world.finish(task)
+    assert max(durations_us) < 500_000
+    assert world.at(1, PRICE) == [(10 + 18,)]

@@ -244,3 +244,6 @@ class Since:
     """
     SEARCH_OBJECTS_IN_CATALOG: Final = 20
     """Users' text search configurations and dictionaries may be in the schema `pg_catalog`."""
+
+    PATTERN_ORDER: Final = 21
+    """Stored queries may have `ORDER BY … USING ~<~`."""

@@ -13,14 +13,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.backup.selection import Selection
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.definitions import renumbered_oid
 from txndb.sql.catalog.descriptors import (
     FIRST_USER_ID,
     ColumnDesc,
     DatabaseDesc,
-    FunctionDesc,
     IndexDesc,
     TableDesc,
 )
@@ -30,7 +32,9 @@ from txndb.sql.catalog.renumber import holds_object_ids, renumbered
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data.backfill import rewrite_table
 from txndb.sql.ddl.objects.collations import record_collation_versions
+from txndb.sql.ddl.relations.indexes import rebuild_indexes
 from txndb.sql.executor.composites import of_elements
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.writes.writer import read_index_values
 from txndb.sql.types.collations import built_in_by_oid
@@ -126,37 +130,57 @@ async def renumber_columns(c: DdlContext, selection: Selection, ids: Mapping[int
         values = _Values(selection, {old_id: index_ids.get(new_id, new_id) for old_id, new_id in ids.items()})
         for table, rewritten in rewrites:
             await _rewrite(c, table, rewritten, values)
+        # A user's function may read any of the tables, so it runs when all of them have their final rows.
+        for _, rewritten in rewrites:
+            for index in _outdated_indexes(rewritten):
+                await _rebuild(c, c.current(rewritten), index.name)
         record_collation_versions(c, before)
 
 
 async def _rewrite(c: DdlContext, table: TableDesc, rewritten: TableDesc, values: _Values) -> None:
+    """Renumber a table's rows. Its outdated indexes are left empty and invalid."""
     codec = TableCodec(table)
     convert = values.of_tuple({column.position: column for column in table.columns})
 
     async def change(rows: list[Row]) -> list[Row]:
         return list(map(convert, await read_index_values(codec, c.txn, rows, Lock.SHARED)))
 
-    database = c.catalog.descriptors[table.database_id]
-    assert isinstance(database, DatabaseDesc)
-    info = c.info
-    c.info = replace(info, database=database.name, database_id=database.id)
-    try:
-        computed = [index for index in rewritten.indexes if _must_be_computed(c, rewritten, index)]
-        await rewrite_table(c, table, rewritten, change, computed=computed)
-    finally:
-        c.info = info
+    for index in _outdated_indexes(rewritten):
+        rewritten = rewritten.with_index(replace(index, valid=False))
+    await rewrite_table(c, table, rewritten, change, computed=())
     c.apply([rewritten])
 
 
-def _must_be_computed(c: DdlContext, table: TableDesc, index: IndexDesc) -> bool:
-    """Whether an index's expressions must be evaluated again, because they read a column that is renumbered.
+def _outdated_indexes(table: TableDesc) -> list[IndexDesc]:
+    """Return the indexes whose expressions must be evaluated again, because they read a column that is renumbered."""
+    outdated = {
+        column.position
+        for column in table.columns
+        if column.hidden
+        and column.generated
+        and any(holds_object_ids(table.column_at(position)) for position in column.generated.own_columns)
+    }
+    return [index for index in table.indexes if index.valid and not outdated.isdisjoint(index.inputs)]
 
-    Users' functions cannot run outside their database, so the results of those are kept.
-    """
-    columns = map(table.column_at, index.inputs)
-    definitions = [column.generated for column in columns if column.hidden and column.generated]
-    read = (table.column_at(position) for definition in definitions for position in definition.own_columns)
-    used = (
-        c.catalog.descriptors.get(used_id) for definition in definitions for used_id in definition.used_ids
-    )
-    return any(map(holds_object_ids, read)) and not any(isinstance(one, FunctionDesc) for one in used)
+
+async def _rebuild(c: DdlContext, table: TableDesc, name: str) -> None:
+    """Build an index in its table's database. If that fails, it stays invalid, because the rows matter more."""
+    database = c.catalog.descriptors[table.database_id]
+    assert isinstance(database, DatabaseDesc)
+    chosen = [index for index in table.indexes if index.name == name]
+    routines = routines_of(c.env)
+    call_stack = routines.call_stack
+    before = c.catalog
+
+    async def build() -> None:
+        with call_stack.visiting(before, database):
+            error = call_stack.attempt(lambda: wait(rebuild_indexes(c, table, chosen)), lambda _: True)
+        if error is not None:
+            c.catalog = before
+            message = f'index "{name}" of database "{database.name}" could not be rebuilt, and is invalid'
+            hint = "Remove the cause, and run REINDEX."
+            call_stack.notice(
+                "WARNING", sql_error(SqlState.WARNING, message, detail=error.message, hint=hint)
+            )
+
+    await routines.entered(c.x, build, None)

@@ -11,6 +11,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.binder.scalar.collations import user_collation
 from txndb.sql.catalog.acl.lists import CREATE, MAINTAIN, USAGE, Owned
+from txndb.sql.catalog.dependencies import definitions_in
 from txndb.sql.catalog.descriptors import MAINTAIN_ID, Descriptor, FunctionDesc, SchemaDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
@@ -115,7 +116,9 @@ def must_allow_results(c: DdlContext, before: Catalog) -> None:
     for was, now in c.catalog.changes_since(before):
         if now is None:
             continue
-        for used in map(c.catalog.by_id, sorted(_types_of(now) - _types_of(was))):
+        used_ids = _types_of(now) - _types_of(was)
+        used_ids |= _used_by_expressions(now) - _used_by_expressions(was)
+        for used in map(c.catalog.by_id, sorted(used_ids)):
             if isinstance(used, TypeDesc) and used.range_id:  # A multirange has the privileges of its range.
                 used = c.catalog.by_id(used.range_id)
             if isinstance(used, TypeDesc):
@@ -133,3 +136,7 @@ def _types_of(found: Descriptor | None) -> set[int]:
     if isinstance(found, TypeDesc):
         typed += [(found.domain_id, found.base_oid), (0, found.subtype_oid)]
     return {domain_id or type_owner(oid) for domain_id, oid in typed if domain_id or oid >= USER_TYPES}
+
+
+def _used_by_expressions(found: Descriptor | None) -> set[int]:
+    return {used_id for definition in definitions_in(found) for used_id in definition.used_ids}

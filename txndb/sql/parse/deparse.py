@@ -267,7 +267,8 @@ class _Deparser:
                 named = isinstance(n.expr, ast.ColumnRef) and n.expr.parts[-1] == n.alias
                 return _words(self.sql(n.expr), n.alias and not named and f"AS {quote_ident(n.alias)}")
             case ast.SortKey():
-                return _words(self.sql(n.expr), "DESC" * n.descending, n.nulls and f"NULLS {n.nulls}")
+                order = f"USING {n.operator}" if isinstance(n, ast.PatternSortKey) else "DESC" * n.descending
+                return _words(self.sql(n.expr), order, n.nulls and f"NULLS {n.nulls}")
             case ast.WindowSpec():
                 base = n.base and quote_ident(n.base)
                 keys = self._after("PARTITION BY", n.partition_by), self._after("ORDER BY", n.order_by)

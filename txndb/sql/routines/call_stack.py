@@ -31,7 +31,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.newer_facts import NewerTableError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
@@ -331,6 +331,22 @@ class CallStack:
             self.steady -= distrusted
             settings.values, settings.replaced = before
             self.session.transactions.settings_changed()
+
+    @contextmanager
+    def visiting(self, catalog: Catalog, database: DatabaseDesc) -> Iterator[None]:
+        """Let functions run in a database that the statement is filling, with its `catalog`. They may not write."""
+        info = self.context.info
+        catalog_use = self.block.catalog_use
+        before = info.database, info.database_id, catalog_use.catalog
+        info.database, info.database_id = database.name, database.id
+        catalog_use.set_catalog(catalog)
+        self.context.use_catalog(catalog, self.block)
+        self.steady += 1
+        try:
+            yield
+        finally:
+            self.steady -= 1
+            info.database, info.database_id, catalog_use.catalog = before
 
     def attempt(self, work: Callable[[], T], catches: Callable[[TxndbError], bool]) -> T | TxndbError:
         """Run `work` in a subtransaction, for a PL/pgSQL block with an EXCEPTION clause, and return its result.

@@ -53,6 +53,7 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "window": (ast.WindowSpec, "base partition_by order_by frame named"),
     "named window": (ast.NamedWindow, "name spec"),
     "grouping set": (ast.GroupingSet, "kind items"),
+    "pattern sort key": (ast.PatternSortKey, "expr descending nulls"),
     "sort key": (ast.SortKey, "expr descending nulls"),
     "target": (ast.Target, "expr alias"),
     "from table": (ast.TableRef, "name alias"),

@@ -21,7 +21,7 @@ from txndb.sql.binder.query.grouping_sets import all_keys, grouping_sets, keys_o
 from txndb.sql.binder.query.locking import bind_locking
 from txndb.sql.binder.scalar import functions as fns
 from txndb.sql.binder.scalar.coerce import coerce, common_type, unify
-from txndb.sql.binder.scalar.collations import collated, sorted_value
+from txndb.sql.binder.scalar.collations import collated, in_pattern_order, is_in_pattern_order, sorted_value
 from txndb.sql.binder.scalar.domains import domain_of
 from txndb.sql.binder.scalar.expressions import ExprBinder, sort_item, start_of, target_places
 from txndb.sql.binder.scalar.inline_subqueries import inlined
@@ -692,6 +692,8 @@ class SelectBinder:
                 )
             column = self._key_column(expr, "sort", places, exprs, cols)
             key = column if column.type.is_collatable else collated(self.st, [column])[0]
+            if is_in_pattern_order(item.expr):
+                key = in_pattern_order(column)
             keys.append(SortItem(key, item.descending, item.nulls_first))
         for column in [column for target in self.claims for column in target.key]:
             if column not in cols:

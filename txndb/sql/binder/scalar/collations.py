@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.binder.scalar.coerce import retype, type_display
+from txndb.sql.binder.scalar.coerce import relabel, retype, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import CollationDesc, ColumnDesc, TableDesc, recorded
@@ -52,6 +52,7 @@ from txndb.sql.types.collations import (
 from txndb.sql.types.core import BPCHAR, NAME, TEXT, UNKNOWN, SqlType
 from txndb.sql.types.text import collated_search
 
+_PATTERN_ORDER: Final = "relabel to pattern order"
 _COMPUTED: Final = (Aggregate, Call, Case, Coalesce, Let, MakeArray, MinMax, Subscript, WindowCall)
 _SEARCHES: Final = frozenset(
     """~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ position strpos replace split_part starts_with string_to_array regexp_count
@@ -147,12 +148,22 @@ def without_collate_clause(expr: Expr) -> Expr:
     return expr
 
 
-def sorted_value(key: Expr) -> Expr:
-    """Strip the cast that attaches a collation to a jsonb sort key, so that it can be matched with the select list.
+def in_pattern_order(value: Expr) -> Expr:
+    """Return the sort key of `USING ~<~`. Unlike COLLATE "C", it counts as the same output column as `value`."""
+    return replace(relabel(value, value.type.with_collation(built_in("C"))), name=_PATTERN_ORDER)
 
-    Any other key is returned unchanged.
+
+def is_in_pattern_order(key: Expr) -> bool:
+    return isinstance(key, Call) and key.name == _PATTERN_ORDER
+
+
+def sorted_value(key: Expr) -> Expr:
+    """Strip the cast that gives a sort key its order, so that it can be matched with the select list.
+
+    Only jsonb keys and those of `in_pattern_order` have one. Any other key is returned unchanged.
     """
-    if isinstance(key, Call) and key.cast and key.type.collation and not key.type.is_collatable:
+    has_own_order = is_in_pattern_order(key) or (key.type.collation and not key.type.is_collatable)
+    if isinstance(key, Call) and key.cast and has_own_order:
         return key.args[0]
     return key
 

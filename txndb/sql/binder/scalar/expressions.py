@@ -34,7 +34,13 @@ from txndb.sql.binder.scalar.coerce import (
     type_display,
     unify,
 )
-from txndb.sql.binder.scalar.collations import bind_collate, collated, sorted_value, with_derived_collation
+from txndb.sql.binder.scalar.collations import (
+    bind_collate,
+    collated,
+    in_pattern_order,
+    sorted_value,
+    with_derived_collation,
+)
 from txndb.sql.binder.scalar.compat import as_defined
 from txndb.sql.binder.scalar.domains import constrained, domain_of, find_domain, meets
 from txndb.sql.binder.scalar.fields import all_fields, named_field, row_null_test, type_of_row
@@ -789,6 +795,8 @@ class ExprBinder:
         if node.within:
             self.direct += [self.bind(arg) for arg in node.args]
         if node.within and node.over is None and name in HYPOTHETICAL:
+            if any(isinstance(key, ast.PatternSortKey) for key in node.within):
+                self.st.check_storable("USING with a pattern operator", Since.PATTERN_ORDER)
             return self.bind(as_counts(node))
         if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):
             args = [self.bind(arg) for arg in (*node.args, *(key.expr for key in node.within))]
@@ -1055,6 +1063,13 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) ->
         expr = binder.bind_known(key.expr)
     fns.must_compare(expr.type, key.expr.pos, "ordering")
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
+    if isinstance(key, ast.PatternSortKey):
+        binder.st.check_storable(f"USING {key.operator}", Since.PATTERN_ORDER)
+        if expr.type.category != "S":
+            name = type_display(expr.type)
+            message = f"operator does not exist: {name} {key.operator} {name}"
+            raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=key.pos)
+        return SortItem(in_pattern_order(expr), key.descending, nulls_first)
     return SortItem(
         expr if isinstance(expr, Const | Param) else collated(binder.st, [expr])[0],
         key.descending,

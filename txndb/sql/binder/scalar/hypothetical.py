@@ -43,7 +43,7 @@ def _comes_before(keys: Sequence[ast.SortKey], values: Sequence[ast.Expr], *, or
     key = keys[0]
     value = values[0]
     nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
-    by_value = ast.Binary(">" if key.descending else "<", key.expr, value, pos=value.pos)
+    by_value = ast.Binary(key.operator, key.expr, value, pos=value.pos)
     decided = ast.FunctionCall(("coalesce",), (by_value, ast.IsTest(key.expr, "NULL", not nulls_first)))
     differs = ast.When(ast.IsDistinct(key.expr, value, pos=value.pos), decided)
     return ast.Case(None, (differs,), _comes_before(keys[1:], values[1:], or_ties=or_ties))

@@ -327,7 +327,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
     if has_outdated_keys(table, table.primary):
         await rebuild_table(c, table, table)
     else:
-        await _rebuild_indexes(c, table, chosen)
+        await rebuild_indexes(c, table, chosen)
 
 
 async def reshard(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
@@ -337,7 +337,7 @@ async def reshard(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
         if index.id == table.primary.id:
             await rebuild_table(c, table, table.with_index(index))
         else:
-            await _rebuild_indexes(c, table.with_index(index), [index])
+            await rebuild_indexes(c, table.with_index(index), [index])
 
 
 async def rebuild_table(c: DdlContext, old: TableDesc, new: TableDesc) -> None:
@@ -346,7 +346,7 @@ async def rebuild_table(c: DdlContext, old: TableDesc, new: TableDesc) -> None:
     c.apply([rebuilt])
 
 
-async def _rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc]) -> None:
+async def rebuild_indexes(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc]) -> None:
     bound = bind_index_columns(c, table, chosen)
     if stored := {at: value for at, value in bound.items() if not table.column_at(at).virtual}:
         table = await rewrite_with_values(c, table, table, stored)

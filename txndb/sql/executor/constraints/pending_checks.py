@@ -163,6 +163,10 @@ class _Constraint:
         action = action_of(x.catalog, reference, on_update=False)
         if (key := await action.referenced_key(removed, x, may_be_replaced=True)) is None:
             return
+        if not reference.desc.valid and not reference.desc.has_period:
+            key = await _newly_violated_key(reference, checks, removed, x)
+            if key is None:
+                return
         for orphan in chain.from_iterable(check.orphans for check in checks):
             if reference.keys_of([orphan]) == [key]:
                 raise reference.missing(orphan, x.env)
@@ -191,3 +195,19 @@ async def _named_keys(reference: Reference, checks: list[PendingCheck], x: ExecC
             )
         await x.yield_to_loop(1 + len(check.gone))
     return removed
+
+
+async def _newly_violated_key(
+    reference: Reference, checks: list[PendingCheck], named: RemovedKeys, x: ExecContext
+) -> bytes | None:
+    """Return one of the named keys whose orphan this transaction has caused. A NOT VALID key may have older ones."""
+    action = action_of(x.catalog, reference, on_update=False)
+    missing = {key: named[key] for key in sorted(await action.referenced_keys(named, x))}
+    removed = await _named_keys(reference, [check for check in checks if check.gone], x)
+    async for table, rows in action.search.find(missing, x, Lock.SHARED):
+        written = txn_of(x).buffered(table.codec.primary.unique_keys(rows))
+        for key, row in table.with_parent_keys(rows):
+            if key in removed or table.codec.key_of(row) in written:
+                return key
+        await x.yield_to_loop(len(rows))
+    return None

@@ -169,16 +169,25 @@ def tail_lock(ctx: ParseContext, pos: int, strength: Any, of: list[ast.Name] | N
     return Tail("LOCK", pos, ast.Locking(strength, tuple(of or ()), wait or "BLOCK", pos=pos))
 
 
-def sort_key(ctx: ParseContext, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any) -> ast.SortKey:
-    return ast.SortKey(expr, bool(descending), nulls, pos=pos)
+def sort_key(
+    ctx: ParseContext, pos: int, expr: ast.Expr, order: bool | Token | None, nulls: Any
+) -> ast.SortKey:
+    """`order` is the operator of USING, or says whether DESC was given."""
+    if order is None or isinstance(order, bool):
+        return ast.SortKey(expr, bool(order), nulls, pos=pos)
+    if order.value in ("<", ">"):
+        return ast.SortKey(expr, order.value == ">", nulls, pos=pos)
+    return ast.PatternSortKey(expr, order.value == "~>~", nulls, pos=order.start + 1)
 
 
-def sort_using(ctx: ParseContext, pos: int, op: Token) -> bool:
-    if op.value not in ("<", ">"):
+def sort_using(ctx: ParseContext, pos: int, op: Token) -> Token:
+    if op.value not in ("<", ">", "~<~", "~>~"):
         raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE, f"operator {op.value} is not a valid ordering operator", position=pos
+            SqlState.WRONG_OBJECT_TYPE,
+            f"operator {op.value} is not a valid ordering operator",
+            position=op.start + 1,
         )
-    return op.value == ">"
+    return op
 
 
 def select(

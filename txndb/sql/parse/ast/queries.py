@@ -451,6 +451,19 @@ class SortKey(Node, frozen=True, eq=False):
     descending: bool = False
     nulls: Lit["FIRST", "LAST"] | None = None
 
+    @property
+    def operator(self) -> str:
+        """The operator that is true if its left operand comes first."""
+        return ">" if self.descending else "<"
+
+
+class PatternSortKey(SortKey, frozen=True, eq=False):
+    """An item with `USING ~<~` or `USING ~>~`, which orders text by code point whatever its collation."""
+
+    @property
+    def operator(self) -> str:
+        return "~>~" if self.descending else "~<~"
+
 
 class Target(Node, frozen=True, eq=False):
     """One item of a target list or of RETURNING."""
