@@ -12,15 +12,17 @@ from __future__ import annotations
 
 import argparse
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
-from statistics import geometric_mean, median
+from statistics import median
 
 import psycopg
 from psycopg.rows import TupleRow
 from psycopg.types.numeric import Int4
 from support.clusters import temporary_cluster
 from support.processor import processor_ms, settle
+from support.rounds import Ratio, mean_ratio_of, ratio_of
 
 from txndb.tools.localcluster import LocalNode
 
@@ -165,8 +167,8 @@ def run_query(pid: int, connection: Connection, query: str, rng: Random) -> tupl
     return processor_ms([pid]) - before_ms, answer
 
 
-def measure(node: LocalNode, table: str, query: str) -> tuple[float, float]:
-    """Return a query's median cost on the fresh and on the aged data. The runs alternate between them."""
+def measure(node: LocalNode, table: str, query: str) -> tuple[Sequence[float], Sequence[float]]:
+    """Return a query's costs on the aged and on the fresh data. The runs alternate between them."""
     runs = []
     with connect(node, "fresh") as fresh, connect(node, "aged") as aged:
         for run in range(WARM_UP_RUNS + RUNS):
@@ -179,12 +181,12 @@ def measure(node: LocalNode, table: str, query: str) -> tuple[float, float]:
             if answers[0] != answers[1]:
                 raise SystemExit(f"The fresh and the aged data give different answers to {query}")
             runs.append(costs_ms)
-    fresh_ms, aged_ms = map(median, zip(*runs[WARM_UP_RUNS:], strict=True))
-    return fresh_ms, aged_ms
+    fresh_ms, aged_ms = zip(*runs[WARM_UP_RUNS:], strict=True)
+    return aged_ms, fresh_ms
 
 
-def format_ratio(ratio: float, goal: float) -> str:
-    return f"{ratio:.2f}{' **missed**' if ratio > goal else ''}"
+def format_ratio(ratio: Ratio, goal: float) -> str:
+    return f"{ratio:.2f}{' **missed**' if ratio.mean > goal else ''}"
 
 
 def main() -> None:
@@ -197,12 +199,12 @@ def main() -> None:
         cluster.restart(node)
         settle([node.info.pid], quiet_s=1)
         restarted = [measure(node, table, query) for _, table, query in QUERIES]
-    ratios = [[aged_ms / fresh_ms for fresh_ms, aged_ms in costs] for costs in (running, restarted)]
+    columns = (running, restarted)
     lines = ["| Query | Fresh, ms | Aged, ms | Ratio | Ratio after a restart |", "|---" * 5 + "|"]
-    for place, (fresh_ms, aged_ms) in enumerate(running):
-        cells = " | ".join(format_ratio(column[place], RATIO_MAX) for column in ratios)
-        lines.append(f"| {QUERIES[place][0]} | {fresh_ms:.2f} | {aged_ms:.2f} | {cells} |")
-    means = " | ".join(format_ratio(geometric_mean(column), MEAN_RATIO_MAX) for column in ratios)
+    for place, (aged_ms, fresh_ms) in enumerate(running):
+        cells = " | ".join(format_ratio(ratio_of(*column[place]), RATIO_MAX) for column in columns)
+        lines.append(f"| {QUERIES[place][0]} | {median(fresh_ms):.2f} | {median(aged_ms):.2f} | {cells} |")
+    means = " | ".join(format_ratio(mean_ratio_of(column), MEAN_RATIO_MAX) for column in columns)
     text = "\n".join([*lines, f"| geometric mean | | | {means} |"]) + "\n"
     print(text)
 

@@ -64,6 +64,13 @@ DATABASES = dict(
 TEST_RUNNER = "xmlrunner.extra.djangotestrunner.XMLTestRunner"
 TEST_OUTPUT_FILE_NAME = "{REPORT}"
 """
+# A migration of postgres_tests creates the extension bloom. Without it, only its own tests fail, on both servers.
+WITHOUT_BLOOM = """
+from django.contrib.postgres.operations import BloomExtension
+
+BloomExtension.database_forwards = lambda *arguments: None
+"""
+DJANGO_RUNNER = ("tests/runtests.py", "--settings=server_settings", "--noinput", "--parallel=1")
 
 # SQLAlchemy's suite chooses its setup code by the URL's scheme, so txndb's dialects pose as drivers for PostgreSQL.
 DIALECT_PLUGIN = """
@@ -117,6 +124,7 @@ class Suite:
     files: Mapping[str, str] = field(default_factory=dict)  # files to add to the source directory, by path
     environment: Mapping[str, str] = field(default_factory=dict)
     baseline: Suite | None = None  # the suite that runs on PostgreSQL instead of this one
+    is_default: bool = True  # whether it runs when no suite is named
 
 
 def sqlalchemy_suite(name: str, title: str, driver: str, baseline: Suite | None = None) -> Suite:
@@ -149,14 +157,16 @@ SUITES = (
         name="django",
         title=f"Django {VERSIONS['django']}: `{' '.join(DJANGO_APPS)}`",
         package="django",
-        arguments=(
-            "tests/runtests.py",
-            "--settings=server_settings",
-            "--noinput",
-            "--parallel=1",
-            *DJANGO_APPS,
-        ),
+        arguments=(*DJANGO_RUNNER, *DJANGO_APPS),
         files={"tests/server_settings.py": DJANGO_SETTINGS},
+    ),
+    Suite(
+        name="django-all",
+        title=f"Django {VERSIONS['django']}: the whole suite",
+        package="django",
+        arguments=DJANGO_RUNNER,
+        files={"tests/server_settings.py": DJANGO_SETTINGS + WITHOUT_BLOOM},
+        is_default=False,
     ),
     Suite(
         name="psycopg2",

@@ -29,7 +29,7 @@ from client_suite_list import DATABASE, REPORT, REQUIREMENTS, ROOT, SUITES, VERS
 from support.clusters import temporary_cluster
 from support.postgres import behaving_as, find_postgres, not_installed, temporary_postgres
 
-SUITE_TIMEOUT_S = 1800
+SUITE_TIMEOUT_S = 3600
 # SQLAlchemy appends the driver and the server's version to the name of each test class.
 BACKEND_SUFFIX = re.compile(r"_postgresql\+\w+")
 
@@ -122,9 +122,9 @@ def environment_for(url: str) -> dict[str, str]:
 
 
 @contextmanager
-def txndb_node(log_path: Path, version: int) -> Iterator[str]:
-    """Run one node that behaves as that version of PostgreSQL, and yield its URL. Then copy its log to `log_path`."""
-    with temporary_cluster(1, behaving_as(version)) as cluster:
+def txndb_node(log_path: Path, version: int, nodes: int = 1) -> Iterator[str]:
+    """Run a cluster that behaves as that version of PostgreSQL, and yield a node's URL. Then copy that node's log."""
+    with temporary_cluster(nodes, behaving_as(version)) as cluster:
         try:
             yield cluster.nodes[0].url
         finally:
@@ -161,10 +161,10 @@ def passed_on_postgresql(workspace: Workspace, suite: Suite, version: int, *, re
     return passed
 
 
-def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str]) -> str:
+def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str], nodes: int = 1) -> str:
     """Run the suite on txndb, save its failures among the `counted` tests, and return its row of the table."""
     report = workspace.result_path(suite, "txndb.xml")
-    with txndb_node(workspace.result_path(suite, "node.log"), version) as url:
+    with txndb_node(workspace.result_path(suite, "node.log"), version, nodes) as url:
         workspace.run(suite, url, report)
     results = read_report(report)
     with workspace.result_path(suite, "failures.txt").open("w") as failures:
@@ -188,7 +188,8 @@ def measure(workspace: Workspace, suite: Suite, version: int, counted: set[str])
 @click.option(
     "--postgres", "version", type=click.Choice([15, 18]), default=15, help="The version of PostgreSQL."
 )
-def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int) -> None:
+@click.option("--nodes", type=click.IntRange(1), default=1, help="The size of txndb's cluster.")
+def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int, nodes: int) -> None:
     if work.is_relative_to(ROOT):
         raise click.BadParameter(f"{work} is inside the repository", param_hint="--work")
     workspace = Workspace(work)
@@ -196,12 +197,12 @@ def main(names: tuple[str, ...], work: Path, reuse_baseline: bool, version: int)
     counted: dict[str, set[str]] = {}
     rows = []
     for suite in SUITES:
-        if names and suite.name not in names:
+        if not (suite.name in names if names else suite.is_default):
             continue
         baseline = suite.baseline or suite
         if baseline.name not in counted:
             counted[baseline.name] = passed_on_postgresql(workspace, baseline, version, reuse=reuse_baseline)
-        rows.append(measure(workspace, suite, version, counted[baseline.name]))
+        rows.append(measure(workspace, suite, version, counted[baseline.name], nodes))
     print("| Suite | Passed |", "|---|---|", *rows, sep="\n")
 
 

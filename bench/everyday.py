@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from random import Random
-from statistics import fmean, geometric_mean
+from statistics import fmean
 
 import psycopg
 from aged import Connection, format_ratio
@@ -20,7 +20,7 @@ from psycopg.rows import TupleRow
 from support.clusters import temporary_cluster
 from support.postgres import find_postgres, temporary_postgres
 from support.processor import processor_ms, settle
-from support.rounds import alternate, ratio_of
+from support.rounds import alternate, mean_ratio_of, ratio_of
 
 CUSTOMERS = 2000
 WORDS = 300
@@ -162,8 +162,7 @@ def main() -> None:
         ratio = ratio_of(ours_ms, theirs_ms)
         missed = " **missed**" if fmean(ours_ms) > RATIO_MAX * fmean(theirs_ms) else ""
         lines.append(f"| {name} | {fmean(ours_ms):.2f} | {fmean(theirs_ms):.2f} | {ratio:.2f}{missed} |")
-    # The goals concern total times, in which a rare miss of a cache has its full weight.
-    mean = geometric_mean(sum(ours_ms) / sum(theirs_ms) for ours_ms, theirs_ms in costs.values())
+    mean = mean_ratio_of(costs.values())
     text = "\n".join([*lines, f"| geometric mean | | | {format_ratio(mean, MEAN_RATIO_MAX)} |"]) + "\n"
     print(text)
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from collections import Counter
 from contextlib import ExitStack
+from functools import partial
 from statistics import median
 
 import psycopg
 from support.clusters import temporary_cluster
 from support.pgbench import Workload
+from support.rounds import alternate, ratio_of
 from support.transactions import run
 
 ROWS, CLIENTS, SECONDS, ROUNDS = 20_000, 64, 2, 5
@@ -53,7 +55,7 @@ def load(url: str, processes: int) -> None:
             time.sleep(0.2)
 
 
-def throughput(url: str, statement: str) -> float:
+def throughput(statement: str, url: str, _turn: int) -> float:
     return run(Workload("", f"{KEY}{statement};\n"), [url], CLIENTS, SECONDS).per_second
 
 
@@ -64,12 +66,12 @@ def main() -> None:
             cluster = stack.enter_context(temporary_cluster(1, ["--processes", str(processes)]))
             urls.append(cluster.nodes[0].url)
             load(urls[-1], processes)
-        print("| Workload | One process, /s | Two processes, /s | Median ratio |\n|---|---|---|---|")
+        print("| Workload | One process, /s | Two processes, /s | Ratio |\n|---|---|---|---|")
         for title, statement in WORKLOADS.items():
-            rounds = [[throughput(url, statement) for url in urls] for _ in range(ROUNDS)]
-            one, two = map(median, zip(*rounds, strict=True))
+            one, two = alternate(urls, ROUNDS, partial(throughput, statement))
             print(
-                f"| {title} | {one:,.0f} | {two:,.0f} | {median(b / a for a, b in rounds):.2f} |", flush=True
+                f"| {title} | {median(one):,.0f} | {median(two):,.0f} | {ratio_of(two, one):.2f} |",
+                flush=True,
             )
 
 

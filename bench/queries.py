@@ -9,7 +9,7 @@ import argparse
 import sys
 import time
 from collections.abc import Sequence
-from statistics import geometric_mean, median
+from statistics import median
 from typing import NamedTuple
 
 import psycopg
@@ -18,7 +18,7 @@ from suite import Query, Suite
 from support.clusters import pids_of, temporary_cluster
 from support.postgres import temporary_postgres
 from support.processor import processor_ms
-from support.rounds import Ratio, alternate, ratio_of
+from support.rounds import Ratio, alternate, mean_ratio_of, ratio_of
 from tpch import tpch
 
 SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
@@ -90,6 +90,7 @@ class Comparison(NamedTuple):
     ratio: Ratio
     peer_ms: float
     is_equal: bool
+    rounds_ms: tuple[Sequence[float], Sequence[float]]
 
     def __str__(self) -> str:
         decimals = 2 if self.ratio.mean < 1 else 1
@@ -101,15 +102,16 @@ def compare(server: Server, peer: Server, query: Query) -> Comparison:
     ours, theirs = alternate([server, peer], 1 + ROUNDS, lambda side, _: side.measure(query))
     ours_ms, answers = zip(*ours, strict=True)
     theirs_ms, expected = zip(*theirs, strict=True)
-    return Comparison(ratio_of(ours_ms[1:], theirs_ms[1:]), median(theirs_ms[1:]), answers == expected)
+    rounds_ms = ours_ms[1:], theirs_ms[1:]
+    return Comparison(ratio_of(*rounds_ms), median(theirs_ms[1:]), answers == expected, rounds_ms)
 
 
 def table_of(queries: Sequence[Query], columns: dict[str, list[Comparison]]) -> str:
     rows = [["Query", "PostgreSQL", *columns], ["---"] * (2 + len(columns))]
     for query, *cells in zip(queries, *columns.values(), strict=True):
         rows.append([query.name, f"{median(cell.peer_ms for cell in cells):,.2f} ms", *map(str, cells)])
-    means = [geometric_mean(cell.ratio.mean for cell in column) for column in columns.values()]
-    rows.append(["**geometric mean**", "", *(f"**{mean:.2g}**" for mean in means)])
+    means = [mean_ratio_of(cell.rounds_ms for cell in column) for column in columns.values()]
+    rows.append(["**geometric mean**", "", *(f"**{mean:.2f}**" for mean in means)])
     return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
 
 

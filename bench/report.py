@@ -27,31 +27,34 @@ PAGE = ROOT / "docs" / "performance.md"
 DETAILS_PAGE = ROOT / "docs" / "architecture" / "measurements.md"
 OUTPUTS = ROOT / "build" / "bench"
 BENCHMARKS = {
-    "scaleout": "scaleout.py",
+    "continuity": "continuity.py --rounds 4",
     "hosts": "hosts.py",
-    "ratios": "ratios.py",
+    "ratios": "ratios.py select insert update hot tpcb transfer oltp_read_write-committed",
+    "scaleout": "scaleout.py --workloads tenants keys",
     "processes": "processes.py",
     "everyday": "everyday.py",
     "shop": "queries.py shop --nodes 1 3",
     "tpch": "queries.py tpch --columnar auto off --change 1",
-    "figures": "run.py",
 }
 """The command for each marker of `PAGE`."""
 DETAILS = {
     "aged": "aged.py",
+    "sentences": "vectors.py --data sentences",
+    "scale": "scale.py --nodes 3 10 30 100",
+}
+"""The command for each marker of `DETAILS_PAGE`."""
+UNPUBLISHED = {
     "large": "large.py --rows 1000000",
     "real sizes": "realsizes.py",
     "spread": "spread.py tpch",
     "analytics": "analytics.py",
     "passes": "duckdb_passes.py",
-    "sentences": "vectors.py --data sentences",
     "clustered": "vectors.py --data clustered",
     "unclustered": "vectors.py --data unclustered",
     "replication": "replication.py",
     "subscriptions": "subscriptions.py",
     "placement": "placement.py",
     "overload": "overload.py --nodes 3 --workloads select update tpcb --pairs select:select select:scan update:update",
-    "scale": "scale.py",
     "scale of tpcc": "scale_tpcc.py",
     "sharding": "sharding.py",
     "catalog": "catalog.py",
@@ -59,7 +62,7 @@ DETAILS = {
     "tls": "tls.py 5",
     "costs": "costs.py",
 }
-"""The command for each marker of `DETAILS_PAGE`."""
+"""Further benchmarks that `--only` can run. The manual has no tables of them."""
 
 
 def describe_setup() -> str:
@@ -129,9 +132,9 @@ def main() -> None:
     parser.add_argument(
         "--only",
         nargs="+",
-        choices=[PAGE.stem, *DETAILS],
+        choices=[PAGE.stem, *DETAILS, *UNPUBLISHED],
         default=[PAGE.stem, *DETAILS],
-        help="replace only the page on performance, or these tables of the other page",
+        help="run only the benchmarks of the page on performance, or these others",
     )
     options = parser.parse_args()
     for page, names in ((PAGE, ("setup", *BENCHMARKS)), (DETAILS_PAGE, DETAILS)):
@@ -147,6 +150,7 @@ def main() -> None:
         parser.error("there is no run with this machine and these versions to resume")
     failed = rewrite_page(setup) if PAGE.stem in options.only else []
     failed += rewrite_details([name for name in options.only if name in DETAILS], setup)
+    failed += [name for name in options.only if name in UNPUBLISHED and not measure(name, UNPUBLISHED[name])]
     if failed:
         raise SystemExit(f"These benchmarks failed, and --resume repeats them: {', '.join(failed)}.")
 

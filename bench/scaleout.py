@@ -4,7 +4,7 @@ Data and clients grow in proportion to the cluster. A node is one thread, so a c
 saturated when its busiest node is. *Capacity* is therefore one second divided by the processor time that the busiest
 node spends for each of the cluster's transactions, without its idle cost. *Efficiency* is the capacity for each node,
 relative to that of the first cluster. Sharing cores makes batches smaller and caches colder. So a small cluster runs in
-as many independent copies at once as give about the number of processes of the largest one.
+as many independent copies at once as give about the number of processes of the largest one. The sizes take turns.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
-from statistics import fmean
+from statistics import fmean, median
+from typing import NamedTuple
 
 from support.clusters import pids_of, temporary_cluster
 from support.pgbench import Workload, finish, start_pgbench
 from support.processor import processor_ms
+from support.rounds import alternate, positive, ratio_of
 
 import txndb
 from txndb.tools.bench import drive, make_workload
@@ -142,7 +144,7 @@ def load_tpcc(nodes: list[LocalNode]) -> Round:
 
 WORKLOADS: dict[str, tuple[str, Callable[[list[LocalNode]], Round]]] = {
     "routed": ("A tenant's order, co-located and routed", partial(load_tenants, is_routed=True)),
-    "tenants": ("The same, at any node", partial(load_tenants, is_routed=False)),
+    "tenants": ("A tenant's order, co-located, at any node", partial(load_tenants, is_routed=False)),
     "keys": ("Single-row updates, with default settings", load_keys),
     "tpcc": ("TPC-C, co-located and routed", load_tpcc),
 }
@@ -159,24 +161,51 @@ def milliseconds_per_second(nodes: list[LocalNode], action: Callable[[], int]) -
     ], count / seconds
 
 
-def transaction_costs_ms(nodes: list[LocalNode], run: Round, warm_s: int) -> list[float]:
-    """Return the processor time that each node spends for each of the cluster's transactions."""
-    idle_ms, _ = milliseconds_per_second(nodes, lambda: time.sleep(3) or 0)
-    for _ in range(warm_s // ROUND_S):
-        run()
-    busy_ms, rate = milliseconds_per_second(nodes, lambda: run() + run())
-    return [(ms - min(idle_ms)) / rate for ms in busy_ms]
+class LoadedCluster:
+    """A cluster with a workload's data, whose idle cost is known."""
+
+    def __init__(self, nodes: list[LocalNode], workload: str) -> None:
+        _, load = WORKLOADS[workload]
+        self._nodes = nodes
+        self._run = load(nodes)
+        idle_ms, _ = milliseconds_per_second(nodes, lambda: time.sleep(3) or 0)
+        self._idle_ms = min(idle_ms)
+
+    def transaction_costs_ms(self) -> list[float]:
+        """Run a round, and return the processor time that each node spends for each of the cluster's transactions."""
+        busy_ms, rate = milliseconds_per_second(self._nodes, self._run)
+        return [(ms - self._idle_ms) / rate for ms in busy_ms]
 
 
-def costs_of_copies(name: str, size: int, copies: int, warm_s: int) -> list[list[float]]:
-    """Load several clusters of one size, and then measure all of them at once."""
-    _, load = WORKLOADS[name]
-    with ExitStack() as stack, ThreadPoolExecutor(copies) as threads:
-        clusters = [
-            stack.enter_context(temporary_cluster(size, ["--memory=1GB"])).nodes for _ in range(copies)
-        ]
-        runs = list(map(load, clusters))
-        return list(threads.map(partial(transaction_costs_ms, warm_s=warm_s), clusters, runs))
+class Estimate(NamedTuple):
+    transaction_ms: float
+    imbalance: float
+    capacity: float
+
+
+def estimate(copies: list[LoadedCluster], _turn: int) -> Estimate:
+    """Run a round on several clusters of one size at once, and return their means."""
+    with ThreadPoolExecutor(len(copies)) as threads:
+        costs_by_copy = list(threads.map(LoadedCluster.transaction_costs_ms, copies))
+    return Estimate(
+        fmean(map(sum, costs_by_copy)),
+        fmean(max(costs) / fmean(costs) for costs in costs_by_copy),
+        fmean(1000 / max(costs) for costs in costs_by_copy),
+    )
+
+
+def compare_sizes(workload: str, options: argparse.Namespace) -> list[list[Estimate]]:
+    """Return the estimates of each size in each round."""
+    with ExitStack() as stack:
+        sides = []
+        for size in options.nodes:
+            copies = 1 if options.alone else round(max(options.nodes) / size)
+            clusters = [stack.enter_context(temporary_cluster(size, ["--memory=1GB"])) for _ in range(copies)]
+            sides.append([LoadedCluster(cluster.nodes, workload) for cluster in clusters])
+        for side in sides:
+            for turn in range(options.warm // ROUND_S):
+                estimate(side, turn)
+        return alternate(sides, options.rounds, estimate)
 
 
 def main() -> None:
@@ -187,6 +216,7 @@ def main() -> None:
     parser.add_argument(
         "--alone", action="store_true", help="run one copy of each size, which favours small ones"
     )
+    parser.add_argument("--rounds", type=positive, default=4)
     options = parser.parse_args()
     print(
         "| Workload | Nodes | Transaction, ms | Busiest node / mean | Capacity, transactions/s | Efficiency |"
@@ -194,14 +224,13 @@ def main() -> None:
     print("|---" * 6 + "|")
     for name in options.workloads:
         per_node = []
-        for size in options.nodes:
-            copies = 1 if options.alone else round(max(options.nodes) / size)
-            costs_by_copy = costs_of_copies(name, size, copies, options.warm)
-            per_node.append(fmean(1000 / max(costs) for costs in costs_by_copy) / size)
-            imbalance = fmean(max(costs) / fmean(costs) for costs in costs_by_copy)
+        for size, rounds in zip(options.nodes, compare_sizes(name, options), strict=True):
+            per_node.append([one.capacity / size for one in rounds])
+            efficiency = f"{ratio_of(per_node[-1], per_node[0]):.2f}" if len(per_node) > 1 else "–"
+            transaction_ms, imbalance, capacity = map(median, zip(*rounds, strict=True))
             print(
-                f"| {WORKLOADS[name][0]} | {size} | {fmean(map(sum, costs_by_copy)):.1f} | {imbalance:.2f} "
-                f"| {per_node[-1] * size:,.0f} | {per_node[-1] / per_node[0]:.2f} |",
+                f"| {WORKLOADS[name][0]} | {size} | {transaction_ms:.1f} | {imbalance:.2f} "
+                f"| {capacity:,.0f} | {efficiency} |",
                 flush=True,
             )
 

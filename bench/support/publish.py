@@ -6,7 +6,27 @@ import re
 from pathlib import Path
 
 GOALS = ("Goal", "Floor")
-EXACT = ("Clients", "Nodes", "Tables", "Elections", "Recall", "Error")
+WITHOUT_SPREAD = (
+    "Busiest node / mean",
+    "Busiest node / mean, messages",
+    "Busiest node / mean, time",
+    "Idle node, µs/s",
+    "Transaction, µs",
+    "Index, ms",
+    "Exact search, ms",
+)
+"""These columns help in tuning, but a reader cannot tell their differences from noise."""
+EXACT = (
+    "Commits",
+    "Errors",
+    "Errors at the failed node",
+    "Clients",
+    "Nodes",
+    "Tables",
+    "Elections",
+    "Recall",
+    "Error",
+)
 
 
 def _two_digits(match: re.Match[str]) -> str:
@@ -36,9 +56,10 @@ def for_manual(text: str) -> str:
                 for title, cell in zip(header[1:], cells[1:], strict=True)
             ]
         header = header or cells
-        lines.append(
-            f"| {' | '.join(cell for title, cell in zip(header, cells, strict=True) if title not in GOALS)} |"
-        )
+        kept = [
+            cell for title, cell in zip(header, cells, strict=True) if title not in GOALS + WITHOUT_SPREAD
+        ]
+        lines.append(f"| {' | '.join(kept)} |")
     return "\n".join(lines) + "\n"
 
 

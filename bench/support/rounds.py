@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import argparse
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
-from statistics import fmean, stdev
+from statistics import fmean, geometric_mean, stdev
 from typing import NamedTuple, TypeVar
 
 Side = TypeVar("Side")
@@ -60,6 +60,12 @@ def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
     if 0 in ours or 0 in theirs:  # A round without any commit has no logarithm.
         return Ratio(sum(ours) / sum(theirs) if any(theirs) else math.nan, 0, math.inf)
     return ratio_over_starts([[one / other for one, other in zip(ours, theirs, strict=True)]])
+
+
+def mean_ratio_of(pairs: Iterable[Sequence[Sequence[float]]]) -> Ratio:
+    """Return the geometric mean over several workloads, each with the figures of both sides in as many rounds."""
+    ours, theirs = (list(map(geometric_mean, zip(*side, strict=True))) for side in zip(*pairs, strict=True))
+    return ratio_of(ours, theirs)
 
 
 def ratio_over_starts(starts: Sequence[Sequence[float]]) -> Ratio:

@@ -12,7 +12,7 @@ import pytest
 
 from bench.support.builds import program_of
 from bench.support.publish import for_manual
-from bench.support.rounds import alternate, ratio_of, ratio_over_starts
+from bench.support.rounds import alternate, mean_ratio_of, ratio_of, ratio_over_starts
 
 
 def test_interval_is_students_for_the_logarithms():
@@ -67,3 +67,10 @@ def test_build_is_a_revision_a_checkout_or_an_executable(tmp_path):
         assert program == [sys.executable]
     with pytest.raises(SystemExit, match="missing is not a Git revision"), program_of("missing", tmp_path):
         pass
+
+
+def test_mean_of_workloads_has_the_spread_of_their_rounds_and_not_that_between_them():
+    assert mean_ratio_of([([2, 4, 6], [1, 2, 3]), ([8, 8, 8], [1, 1, 1])]) == pytest.approx((4, 4, 4))
+    assert mean_ratio_of([([1, 4, 16], [1, 1, 1]), ([5, 5, 5], [5, 5, 5])]) == pytest.approx(
+        ratio_of([1, 2, 4], [1, 1, 1])
+    )
