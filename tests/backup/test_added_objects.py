@@ -1,10 +1,11 @@
-"""Range types, text search objects and spatial types survive a restore, and wait for the cluster version."""
+"""Added types, extensions and text search objects survive a restore, and wait for the cluster version."""
 
 import pytest
 
 from tests.support.backup.databases import code, now, rows
 from tests.support.backup.databases import one as one
 from tests.support.backup.databases import other as other
+from tests.support.sql import harness
 from tests.support.sql.harness import Database, error_of, run_async
 from txndb.releases.versions import Since
 
@@ -74,3 +75,61 @@ def test_only_a_superuser_restores_a_search_object_into_pg_catalog(one):
     assert code(one, restore) == "42501"
     one.execute("RESET ROLE")
     one.execute(restore)
+
+
+def test_xml_and_crosstab_are_restored(one, other, tmp_path):
+    one.execute(
+        "CREATE EXTENSION tablefunc; CREATE TABLE t AS SELECT '<a>1</a>'::xml AS x;"
+        "CREATE TRIGGER z BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();"
+        "CREATE VIEW v AS SELECT xpath('/a + 1', x)::text FROM crosstab('SELECT 1, 1, x FROM t') AS c(k int, x xml)"
+    )
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    other.execute(f"RESTORE FROM '{tmp_path}'")
+    assert rows(other, "TABLE v") == [("{2}",)]
+    assert rows(other, "UPDATE t SET x = x RETURNING 1") == []
+
+
+@pytest.mark.parametrize("mode", ["postgres15", "postgres18"])
+def test_users_objects_take_precedence_over_xml_and_crosstab(mode):
+    async def run():
+        session = await (Database().session() if mode == "postgres15" else Database().postgres18_session())
+        await session.execute("CREATE DOMAIN xml AS text")
+        await session.execute("CREATE TABLE t AS SELECT '<'::xml AS x")
+        assert await harness.rows(session, "SELECT 'xml'::regtype::oid > 142, 142::regtype::text") == [
+            (True, "pg_catalog.xml")
+        ]
+        for name in ("xml", "xpath", "xmlparse", "xmlelement", "xml_is_well_formed", "crosstab", "crosstab2"):
+            await session.execute(f"CREATE FUNCTION {name}(content varchar, b xml = '') RETURNS int RETURN 7")
+            query = f"SELECT {name}(content || ''), f FROM t AS t(content), {name}('a', '<a/>') f"
+            assert await harness.rows(session, query) == [(7, 7)]
+        await session.execute(
+            "CREATE FUNCTION suppress_redundant_updates_trigger() RETURNS trigger LANGUAGE plpgsql "
+            "AS 'BEGIN RETURN NEW; END'"
+        )
+        await session.execute(
+            "CREATE TRIGGER z BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+        )
+        assert await harness.rows(session, "UPDATE t SET x = x RETURNING 1") == [(1,)]
+
+    run_async(run())
+
+
+def test_xml_and_crosstab_are_not_stored_before_the_cluster_upgrade():
+    async def run():
+        session = await Database(version=Since.XML - 1).session()
+        await session.execute("CREATE TABLE t (a text)")
+        for statement in (
+            "ALTER TABLE t ADD x xml[]",
+            "CREATE DOMAIN d AS xml",
+            "CREATE TYPE c AS (x xml)",
+            "CREATE FUNCTION f(xml) RETURNS int LANGUAGE sql AS 'SELECT 1'",
+            "CREATE FUNCTION f() RETURNS xml[] LANGUAGE sql AS 'SELECT NULL::xml[]'",
+            "CREATE EXTENSION tablefunc",
+            "CREATE VIEW v AS SELECT a::xml::text FROM t",
+            "CREATE VIEW v AS SELECT xpath_exists('a', '<a/>')",
+            "CREATE VIEW v AS SELECT * FROM crosstab('') AS c(a int, b int)",
+            "CREATE TRIGGER z BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        ):
+            assert (await error_of(session, statement)).code == "0A000"
+
+    run_async(run())

@@ -45,6 +45,8 @@ SUBJECTS = {
     "Text search": "text_search",
     "Access privileges": "acl",
     "Points": "points",
+    "XML": "xml",
+    "Triggers": "triggers",
     "Aggregates": "aggregates statistics ordered_sets",
     "Window functions": "window",
     "Other functions": "column_size extensions hashes uuids",

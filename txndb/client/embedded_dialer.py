@@ -62,6 +62,10 @@ DEFERRED_MODULES: Final = (
     "txndb.sql.workers.scheduled_jobs",
     "txndb.sql.workers.subscriptions.worker",
     "txndb.text.regex",
+    # These come after `regex`, which their parent package would otherwise load.
+    "txndb.sql.types.xpath.path",
+    "txndb.sql.types.xpath.pathtext",
+    "txndb.sql.types.xpath.tree",
 )
 """The entries to subsystems that few programs use. A server imports them at its start, so they never stall it."""
 

@@ -247,3 +247,10 @@ class Since:
 
     PATTERN_ORDER: Final = 21
     """Stored queries may have `ORDER BY … USING ~<~`."""
+
+    XML: Final = 21
+    """The type `xml` and its functions."""
+    TABLEFUNC: Final = 21
+    """The extension tablefunc."""
+    REDUNDANT_UPDATES_TRIGGER: Final = 21
+    """A trigger may call suppress_redundant_updates_trigger."""

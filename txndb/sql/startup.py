@@ -219,6 +219,7 @@ def _new_session(
     session = Session(context, UtilityStatements())
     routines: RoutineRuntime = Routines(session)
     session.env.routines = routines
+    session.env.current_row_key = session.queries.current_row_key
     session.env.check_index = lambda index_id: inspect.check_index(context, index_id)
     return session
 

@@ -5,22 +5,28 @@ ranges. An addition is an UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a tran
 UPDATE) and writes it back. A read must include all acknowledged additions, and may include any of those that are in
 progress or have an unknown outcome.
 
+Some additions use WHERE CURRENT OF, at any isolation level. In some runs a trigger suppresses redundant updates.
+
 It looks for lost updates (K1, K2, M4), commits that are applied twice (C2, M6), and inconsistent or stale reads (S1,
 L2).
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 from typing import Final
 
 from txndb.checkers import counter
 from txndb.checkers.history import History
-from txndb.workloads.api import SqlClient, meet, wander
+from txndb.errors import FeatureNotSupportedError
+from txndb.workloads.api import READ_COMMITTED, REPEATABLE_READ, SqlClient, meet, wander
 from txndb.workloads.sets import by_key, final_reads
 from txndb.workloads.verdicts import findings
 
 _COUNTERS: Final = 3
+_LEVELS: Final = ("BEGIN ISOLATION LEVEL SERIALIZABLE", READ_COMMITTED, REPEATABLE_READ)
+"""A client may replace a plain BEGIN by an implicit transaction, in which no cursor can be declared."""
 
 
 class Counter:
@@ -38,6 +44,12 @@ class Counter:
             "CREATE TABLE counters (shard INT, c INT, n BIGINT NOT NULL, PRIMARY KEY (shard, c))"
         )
         await client.single("CREATE INDEX counters_c ON counters (c)")
+        if self.shards == 2 and self.negative:
+            with suppress(FeatureNotSupportedError):  # The cluster version may be too old.
+                await client.single(
+                    "CREATE TRIGGER unchanged BEFORE UPDATE ON counters FOR EACH ROW "
+                    "EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+                )
         for shard in range(1, self.shards if self.splits else 0):
             await client.single(f"ALTER TABLE counters SPLIT AT VALUES ({shard}, 0)")
 
@@ -102,11 +114,21 @@ class Counter:
             await client.statement(upsert, (shard, key, amount + moved))
             await client.statement(upsert, (other, key, -moved))
 
+        async def through_cursor() -> None:
+            await client.statement(f"DECLARE shard CURSOR FOR {select}", (shard, key))
+            if (await client.statement("MOVE shard")).tag == "MOVE 0":
+                await client.statement(upsert, (shard, key, amount))
+                return
+            for added in (0, amount):
+                await client.statement("UPDATE counters SET n = n + $1 WHERE CURRENT OF shard", (added,))
+
         ways = (update_or_insert, read_then_write, over_shards)
 
         async def perform() -> int:
             if style == 0:
                 await client.single(upsert, (shard, key, amount), writes=True)
+            elif moved % 4 == 0:
+                await client.transaction(through_cursor, _LEVELS[0 if client.locking else moved % 3])
             else:
                 await client.transaction(ways[style - 1])
             return amount

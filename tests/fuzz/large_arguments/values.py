@@ -63,6 +63,7 @@ TEXTS: dict[str, dict[str, Shape]] = {
     "ltxtquery": {"terms": _repeated("b | ", after="b")},
     "vector": {"numbers": _repeated("1,", "[", "1]")},
     "cube": {"numbers": _repeated("1,", "(", "1)")},
+    "xml": {"elements": _repeated("<a/>", "<a>", "</a>"), "text": _repeated("a", "<a>", "</a>")},
 }
 """The values that are held as text, by the name of their type. For the types in `_BOUNDED`, these are input."""
 _BOUNDED = ("jsonpath", "tsvector", "tsquery", "ltree", "lquery", "ltxtquery", "vector", "cube")

@@ -44,13 +44,14 @@ def test_report_names_the_routines_that_cannot_run_on_the_target(databases):
         CREATE FUNCTION fine() RETURNS bigint LANGUAGE sql AS $$SELECT nextval('pages_id_seq') FROM pages$$;
         CREATE FUNCTION render() RETURNS trigger LANGUAGE plpgsql AS
             'BEGIN NEW.title = xmlelement(name h1, NEW.title); RETURN NEW; END';
-        CREATE PROCEDURE attach() LANGUAGE plpgsql AS 'BEGIN PERFORM pg_switch_wal (); END'""",
+        CREATE PROCEDURE attach() LANGUAGE plpgsql AS 'BEGIN PERFORM pg_switch_wal (), xmlcomment(NULL); END'""",
     )
     output = migrate(source, target, "--check")
     assert "These routines will fail on the target when they are called:" in output
     assert [line[4:] for line in output.splitlines() if line.startswith("  - ")] == [
-        'public.render: syntax error at or near "h1"',
+        "public.render: XMLELEMENT is not supported yet",
         "public.attach: the target has no function pg_switch_wal",
+        "public.attach: the target has no function xmlcomment",
     ]
 
 

@@ -161,3 +161,27 @@ def test_what_is_restored_from_the_history_has_the_same_dump(node_url: str, peer
     for where, mistake in ((url, b"DROP TABLE alarms;"), (node_url, b"DROP DATABASE lost;")):
         client.run("psql", where, "-Xq", "-vON_ERROR_STOP=1", given=mistake + undo)
         assert (client.definitions(url), rows(url)) == expected
+
+
+XML_AND_CROSSTAB = """
+CREATE EXTENSION tablefunc;
+CREATE TABLE resumes (id int PRIMARY KEY, body xml DEFAULT '<cv/>' CHECK (body IS DOCUMENT), notes xml[]);
+CREATE TRIGGER unchanged BEFORE UPDATE ON resumes FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CLUSTER resumes USING resumes_pkey;
+INSERT INTO resumes VALUES (1, '<cv xmlns="urn:cv">é &amp; b</cv>', '{a<b/>,NULL}');
+CREATE VIEW resume_texts AS SELECT (xpath('/n:cv/text()', body, '{{n,urn:cv}}'))[1]::varchar AS said,
+    XMLSERIALIZE(CONTENT XMLPARSE(DOCUMENT body::text) AS varchar(99)) AS whole FROM resumes;
+CREATE VIEW pivoted AS SELECT * FROM crosstab('SELECT 1, 2, 3', 'VALUES (2)') AS c(id int, "2" numeric(4, 1));
+""".encode()
+
+
+@pytest.mark.process
+def test_xml_and_crosstab_round_trip(model_url: str, node_url: str, peer_version: int) -> None:
+    client = Client(peer_version)
+    model = client.restored(model_url, "xml_model", XML_AND_CROSSTAB)
+    first = client.restored(node_url, "first", XML_AND_CROSSTAB)
+    there = client.restored(model_url, "xml_there", client.run("pg_dump", first))
+    here = client.restored(node_url, "here", client.run("pg_dump", there))
+    assert client.definitions(there) == client.definitions(model)
+    query = "SELECT * FROM resumes, resume_texts, pivoted"
+    assert client.run("psql", here, "-Xc", query) == client.run("psql", model, "-Xc", query)

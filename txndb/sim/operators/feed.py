@@ -82,6 +82,10 @@ class Feed:
         host = rng.choice(self._hosts)
         end = rng.choice(("alone", "COMMIT", "COMMIT", "ROLLBACK"))
         lines = [f"{part}\t{batch}\n" for part in range(ROWS)] + ["no number\n"] * (rng.random() < 0.15)
+        where = ""
+        if batch % 2:  # Without WHERE, these rows would make the batch too large or violate the key.
+            lines[1:1] = [f"{ROWS}\t{batch}\n", f"\\N\t{batch}\n"]
+            where = f" WHERE part < {ROWS}"
         if not host.ready:
             return
         connection = SimConnection(host, _TIMEOUT_US)
@@ -93,7 +97,7 @@ class Feed:
                 await connection.execute("BEGIN")
                 await connection.execute(f"NOTIFY feed, '{batch}'")
             await connection.run(
-                lambda session: _copy(session, "".join(lines).encode(), rng.randrange(1, 30))
+                lambda session: _copy(session, where, "".join(lines).encode(), rng.randrange(1, 30))
             )
             if end == "alone" or (await connection.execute(end)).tag == "COMMIT":
                 notified = end != "alone" and node in self._first_nodes
@@ -183,8 +187,8 @@ async def _listen(session: Session) -> list[Any]:
     return session.inbox.waiting
 
 
-async def _copy(session: Session, data: bytes, chunk_bytes: int) -> None:
-    copy = cast(CopyIn, (await session.execute("COPY feed.rows FROM STDIN")).copy)
+async def _copy(session: Session, where: str, data: bytes, chunk_bytes: int) -> None:
+    copy = cast(CopyIn, (await session.execute(f"COPY feed.rows FROM STDIN{where}")).copy)
     for at in range(0, len(data), chunk_bytes):
         await copy.write(data[at : at + chunk_bytes])
     await copy.finish()

@@ -30,6 +30,7 @@ from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param, walk
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical, Scan
 from txndb.sql.plan.physical import OutputColumn
+from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name, yields_to_users
 from txndb.sql.types.postgres_versions import BY_MAJOR, POSTGRES_15
@@ -183,6 +184,10 @@ class BindContext:
     """Those of `row_lists` that have been bound."""
     cluster_version: int = BINARY_VERSION
     """The cluster version, if this context binds the definitions of a DDL statement."""
+    cursor_query: ast.Query | None = None
+    """The statement, if it is the query of a cursor."""
+    row_sources: tuple[RowSource, ...] = ()
+    """The tables whose keys have been added to the result of `cursor_query`."""
     is_restored = False
     """Whether the syntax that is being bound was restored from a stored definition, and so has no position."""
     is_as_stored = False

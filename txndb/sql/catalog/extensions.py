@@ -18,6 +18,7 @@ from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTION_EXTENSIONS, F
 from txndb.sql.types.core import (
     POINT,
     TYPE_EXTENSIONS,
+    XML,
     format_type,
     type_by_oid,
     type_extension,
@@ -121,7 +122,7 @@ def member_prefix(
 def type_prefix(context: CatalogContext, oid: int) -> str:
     """Return the schema prefix, if any, that the name of a built-in type needs in this session."""
     extension = type_extension(oid)
-    if not extension and oid not in (POINT.oid, POINT.array):
+    if not extension and oid not in (POINT.oid, POINT.array, XML.oid, XML.array):
         return ""
     catalog = context.catalog
     here = context.info.database_id

@@ -48,6 +48,7 @@ from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSett
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
 from txndb.sql.parse.ast.replication import AlterSubscription, CreateSubscription, DropSubscription
 from txndb.sql.parse.ast.routines import CallProcedure, Do
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.configuration.settings import display_name
@@ -101,9 +102,7 @@ class UtilityStatements:
                 return await (work if handler in _WITHOUT_EXPRESSIONS else bridged(work))
             return await _as_superuser(handler, session, node, source, params, block)
         except TxndbError as error:
-            if error.code in _ERRORS_WITHOUT_POSITION.get(type(node), ()) and not getattr(
-                node, "query", None
-            ):
+            if error.code in _ERRORS_WITHOUT_POSITION.get(type(node), ()) and not _is_in_query(error, node):
                 error.position = 0  # PostgreSQL gives none here
             located = isinstance(node, ast.CreateTable) and error.message.startswith(_ERRORS_AT_TABLE_NAME)
             if error.code == SqlState.INSUFFICIENT_PRIVILEGE and writing and not located:
@@ -146,6 +145,13 @@ class UtilityStatements:
                 cursor = session.queries.cursors.get(node.name) or session.queries.portals.get(node.name)
                 return cursor.columns if cursor is not None and not node.move else None
         return None
+
+
+def _is_in_query(error: TxndbError, node: ast.Statement) -> bool:
+    """Whether an error comes from a query or a condition inside a utility statement."""
+    if isinstance(node, ast.Copy) and node.where is not None:
+        return any(part.pos == error.position for part in nodes_in(node.where))
+    return bool(getattr(node, "query", None))
 
 
 async def _as_superuser(
@@ -260,6 +266,7 @@ _ERRORS_WITHOUT_POSITION: dict[type, frozenset[str]] = {
         (SqlState.SYNTAX_ERROR, SqlState.UNDEFINED_COLUMN, SqlState.UNDEFINED_OBJECT)
     ),
     ast.CreateIndex: _NAMES - {SqlState.UNDEFINED_COLUMN},
+    ast.Cluster: _NAMES,
     ast.Reindex: _NAMES,
     ast.Drop: _NAMES,
     ast.Truncate: _NAMES,

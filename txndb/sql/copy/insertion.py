@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import add
 from typing import NoReturn
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.descriptors import column_type, is_rowid
 from txndb.sql.catalog.virtual import session_of
-from txndb.sql.executor.codegen import Batch, Codegen, batch_project
+from txndb.sql.executor.codegen import Batch, Codegen, batch_project, row_condition
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sequences.demand import announcing
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, Let, Param, columns_of, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
@@ -105,3 +106,25 @@ def stored_rows(found: Executable) -> Batch:
         return project(list(map(add, rows, zip(rowids))), params, context)
 
     return with_rowids
+
+
+def row_filter(found: Executable) -> Callable[[Rows, Sequence[Datum], EvalContext], list[int]] | None:
+    """Return a function that lists the indexes of the stored rows that pass COPY's WHERE, if it has one."""
+    plan = found.plan.root
+    assert isinstance(plan, InsertPlan)
+    if plan.copy_filter is None:
+        return None
+    holds = row_condition(Codegen({at: at for at in range(plan.table.next_position)}, 0), (plan.copy_filter,))
+
+    def passing(rows: Rows, params: Sequence[Datum], context: EvalContext) -> list[int]:
+        indexes = []
+        for at, row in enumerate(paced(rows)):
+            try:
+                if holds(row, params, context):
+                    indexes.append(at)
+            except SqlError as error:
+                error.row = at
+                raise
+        return indexes
+
+    return passing

@@ -40,6 +40,7 @@ from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.publications import statements as publications
 from txndb.sql.ddl.relations import indexes, sequences, views
 from txndb.sql.ddl.relations.alter_views import alter_relation, alter_view
+from txndb.sql.ddl.relations.clustering import cluster
 from txndb.sql.ddl.relations.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.relations.recursion.clones import follow_parents
 from txndb.sql.ddl.relations.statistics import change_statistics, create_statistics
@@ -123,6 +124,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(ChangeStatistics, change_statistics),
     DdlStatement(CreateCollation, collations.create_collation),
     DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of(ObjectKind.COLLATION)),
+    DdlStatement(ast.Cluster, cluster, "CLUSTER"),
     DdlStatement(ast.Reindex, indexes.reindex, check=privileges.must_maintain),
     DdlStatement(
         ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of(ObjectKind.TABLE, "table")

@@ -1,4 +1,4 @@
-"""Finds the properties that PostgreSQL 16 to 18 added to objects.
+"""Finds the properties that PostgreSQL 16 to 18 added to objects, and uses of the type xml.
 
 They cannot be stored while a node that would ignore them may still run, and a dump of version 15 loses some of them.
 """
@@ -15,18 +15,25 @@ from txndb.sql.catalog.dependencies import definitions_in, referenced_roles
 from txndb.sql.catalog.descriptors import (
     NEWER_ROLE_IDS,
     Descriptor,
+    FunctionDesc,
     PublicationDesc,
     RoleDesc,
     TableDesc,
     TypeDesc,
+    ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.types.collations import NEWER_COLLATIONS
+from txndb.sql.types.core import XML
 
 
 def check_newer_properties(c: DdlContext, before: Catalog) -> None:
     """Raise 0A000 if an object that changed since `before` has a property for which the cluster version is too old."""
+    if c.kv.version_in_use < Since.XML:
+        for _, changed in c.catalog.changes_since(before):
+            if not {XML.oid, XML.array}.isdisjoint(_declared_types(changed)):
+                c.needs("objects of type xml", version=Since.XML)
     if c.kv.version_in_use >= Since.POSTGRES_18_OBJECTS:
         return
     for _, changed in c.catalog.changes_since(before):
@@ -37,6 +44,17 @@ def check_newer_properties(c: DdlContext, before: Catalog) -> None:
             and (unnamed := _without_not_null_names(changed)) != changed
         ):
             c.apply([unnamed])
+
+
+def _declared_types(stored: Descriptor | None) -> Iterator[int]:
+    if isinstance(stored, TableDesc | ViewDesc | TypeDesc):
+        yield from (column.type_oid for column in stored.columns)
+    if isinstance(stored, TypeDesc):
+        yield from (stored.base_oid, stored.subtype_oid)
+    if isinstance(stored, FunctionDesc):
+        yield from (argument.type_oid for argument in (*stored.arguments, stored.result))
+        if stored.aggregate is not None:
+            yield stored.aggregate.state_oid
 
 
 def _without_not_null_names(stored: TableDesc | TypeDesc) -> TableDesc | TypeDesc:

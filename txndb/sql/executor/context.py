@@ -14,6 +14,7 @@ from txndb.sql.catalog.columnar import StageReport
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
+from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.spill.accounts import LastingAccount, MemoryAccount
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.spool import Spool
@@ -69,6 +70,7 @@ class SessionTransaction(Protocol):
     """The part of a session's transaction that the executor uses."""
 
     deferred: Deferred
+    key_changes: KeyChanges | None
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""

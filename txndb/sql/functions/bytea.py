@@ -15,7 +15,11 @@ from txndb.sql.functions.string import CONCATENATION
 from txndb.sql.large_values import pause
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
-from txndb.sql.types.encodings import Decoder, Encoding, encode, find_encoding
+from txndb.sql.types.encodings import (
+    convert_from,
+    encode,
+    supported_encoding,
+)
 from txndb.sql.types.text import patterns, strings
 
 HASHED_AT_ONCE_BYTES: Final = 4 * 1024 * 1024
@@ -48,30 +52,12 @@ def _set_bit(value: bytes, index: int, bit: int) -> bytes:
     return _set_byte(value, at // 8, old | 1 << at % 8 if bit else old & ~(1 << at % 8))
 
 
-def _encoding(name: str, role: str) -> Encoding:
-    """Look up the encoding of a conversion. `role` is "source" or "destination"."""
-    encoding = find_encoding(name)
-    if encoding is None:
-        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {role} encoding name "{name}"')
-    if not encoding.codec:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'encoding "{name}" is not supported')
-    return encoding
-
-
-def _convert_from(value: bytes, encoding: str) -> str:
-    decoder = Decoder(_encoding(encoding, "source"))
-    text = decoder.feed(value, last=True)
-    if decoder.error is not None:
-        raise decoder.error
-    return text
-
-
 def _convert_to(value: str, encoding: str) -> bytes:
-    return encode(value, _encoding(encoding, "destination"))
+    return encode(value, supported_encoding(encoding, "destination"))
 
 
 def _convert(value: bytes, source: str, destination: str) -> bytes:
-    return _convert_to(_convert_from(value, source), destination)
+    return _convert_to(convert_from(value, source), destination)
 
 
 def _not_like(value: bytes, pattern: bytes) -> bool:
@@ -125,7 +111,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("notlike", (BYTEA, BYTEA), BOOL, _not_like),
     Function("like_escape", (BYTEA, BYTEA), BYTEA, _like_escape),
     Function("length", (BYTEA,), INT4, len, source="len({0})", aliases=("octet_length",)),
-    Function("length", (BYTEA, NAME), INT4, lambda value, encoding: len(_convert_from(value, encoding))),
+    Function("length", (BYTEA, NAME), INT4, lambda value, encoding: len(convert_from(value, encoding))),
     Function("bit_length", (BYTEA,), INT4, lambda value: len(value) * 8),
     Function("bit_count", (BYTEA,), INT8, lambda value: int.from_bytes(value).bit_count()),
     Function("btrim", (BYTEA, BYTEA), BYTEA, strings.btrim),
@@ -142,7 +128,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("encode", (BYTEA, TEXT), TEXT, strings.encode),
     Function("decode", (TEXT, TEXT), BYTEA, strings.decode),
     Function("convert", (BYTEA, NAME, NAME), BYTEA, _convert),
-    Function("convert_from", (BYTEA, NAME), TEXT, _convert_from),
+    Function("convert_from", (BYTEA, NAME), TEXT, convert_from),
     Function("convert_to", (TEXT, NAME), BYTEA, _convert_to),
     Function("md5", (TEXT,), TEXT, lambda value: digest("md5", value.encode()).hex()),
     Function("md5", (BYTEA,), TEXT, lambda value: digest("md5", value).hex()),

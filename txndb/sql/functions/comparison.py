@@ -6,8 +6,10 @@ import operator as op
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import permutations
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
+from txndb.errors import sql_error
+from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
 from txndb.sql.functions.definition import (
@@ -44,6 +46,7 @@ from txndb.sql.types.core import (
     TIMESTAMP,
     TIMESTAMPTZ,
     XID,
+    XML,
     SqlType,
     type_by_oid,
 )
@@ -65,7 +68,13 @@ def _keyed(test: Test, left: Callable[[Datum], Any], right: Callable[[Datum], An
     return lambda a, b: test(left(a), right(b))
 
 
+def _refuse_xml(*_arrays: Datum) -> NoReturn:
+    raise sql_error(SqlState.UNDEFINED_FUNCTION, "could not identify a comparison function for type xml")
+
+
 def _compare_arrays(test: Test, types: Types) -> Implementation:
+    if types[0].element == XML.oid:
+        return _refuse_xml
     key = sort_key(types[0]) or identity
     return _keyed(test, key, key)
 

@@ -113,14 +113,18 @@ class Builtin:
     """The PostgreSQL version that introduced it, or 0 if txndb has always had it. See `added`."""
     stored_since: int = 0
     """The cluster version from which views, defaults and other stored definitions may use it."""
+    always_yields: bool = False
+    """Whether users' functions take precedence in every mode, because each mode was released without this one."""
 
     def yields_to_users(self, postgres: PostgresVersion) -> bool:
         """Whether a user's function of the same name takes precedence, in a session that behaves as that version.
 
         Schemas may have defined the name before txndb did, and their calls must keep their meaning.
         """
-        return self.since_postgres > postgres.major or (
-            bool(self.since_postgres) and not postgres.prefers_built_in_names
+        return (
+            self.always_yields
+            or self.since_postgres > postgres.major
+            or (bool(self.since_postgres) and not postgres.prefers_built_in_names)
         )
 
     @property
@@ -220,6 +224,8 @@ class SetFunction(Function):
     _: KW_ONLY
     columns: tuple[tuple[SqlType, str], ...] = ()
     """The result columns. The default is one column of the result type, named after the function."""
+    runs_queries: bool = False
+    """Whether it runs SQL at the snapshot of its statement, as a user's stable function does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from txndb.sql.functions import (
     hstore,
     ltree,
     passwords,
+    tablefunc,
     trigrams,
     unaccent,
     uuids,
@@ -249,6 +250,14 @@ _AVAILABLE: Final = (
         since=Since.AMCHECK,
         trusted=False,
         newer_versions=("1.4", "1.5"),
+    ),
+    _added(
+        "tablefunc",
+        13579,
+        ("1.0",),
+        "functions that manipulate whole tables, including crosstab",
+        tablefunc.members,
+        since=Since.TABLEFUNC,
     ),
     _added("unaccent", 13572, ("1.1",), "text search dictionary that removes accents", unaccent.members),
     _added(

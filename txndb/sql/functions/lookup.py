@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.releases.versions import Since
 from txndb.sql.functions.comparison import WORDS, compare_records
 from txndb.sql.functions.definition import (
     Aggregate,
@@ -47,6 +48,7 @@ from txndb.sql.types.core import (
     POINT,
     UNKNOWN,
     VOID,
+    XML,
     RangeTypes,
     SqlType,
     all_types,
@@ -196,6 +198,8 @@ def _resolve_function(name: str, actual: Types, ranges: Ranges) -> Function:
             function = Function(
                 name, actual, target, fn, source=source, needs=cast.needs, volatility=cast.volatility
             )
+            if target == XML:
+                return replace(function, stored_since=Since.XML, always_yields=True)
             since_postgres = 15 if target in (POINT, CUBE) else cast.since_postgres
             return added(since_postgres, function)[0] if since_postgres else function
     return _specialize(_choose(name, actual, overloads))

@@ -14,5 +14,14 @@ _BY_REASON: Final = {
     "the system catalog is computed, and declares no keys": "pg_get_catalog_foreign_keys",
     "a node reads and writes no files for clients, whose own function of this name works": "lo_import lo_export",
     "notifications have no shared queue": "pg_notification_queue_usage",
+    "build the text and cast it to xml, or read values with xpath()": """xmlagg xmlcomment xmlconcat xmlelement
+        xmlexists xmlforest xmlpi xmlroot xmltable xmltext xmlvalidate cursor_to_xml cursor_to_xmlschema """
+    + " ".join(
+        f"{source}_to_{result}"
+        for source in ("query", "table", "schema", "database")
+        for result in ("xml", "xmlschema", "xml_and_xmlschema")
+    ),
+    "use WITH RECURSIVE": "connectby",
+    "use random_normal()": "normal_rand",
 }
 REFUSED: Final = {name: reason for reason, names in _BY_REASON.items() for name in names.split()}

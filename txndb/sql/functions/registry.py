@@ -33,8 +33,10 @@ from txndb.sql.functions import (
     statistics,
     string,
     text_search,
+    triggers,
     uuids,
     window,
+    xml,
 )
 from txndb.sql.functions.definition import (
     Aggregate,
@@ -75,8 +77,10 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
     *statistics.BUILTINS,
     *string.BUILTINS,
     *text_search.BUILTINS,
+    *triggers.BUILTINS,
     *uuids.BUILTINS,
     *window.BUILTINS,
+    *xml.BUILTINS,
 )
 
 

@@ -38,7 +38,6 @@ from txndb.sql.types.core import (
     REGDICTIONARY,
     TEXT,
     TEXT_ARRAY,
-    TRIGGER,
     TSQUERY,
     TSVECTOR,
     SqlType,
@@ -152,14 +151,8 @@ def _filter(vector: str, weights: list[Datum]) -> str:
     return vectors.of_weights(vector, elements(weights))
 
 
-def _outside_trigger() -> None:
-    raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "trigger functions can only be called as triggers")
-
-
 _TOKEN_COLUMNS: Final = ((INT4, "tokid"), (TEXT, "alias"), (TEXT, "description"))
-TRIGGER_FUNCTIONS: Final = ("tsvector_update_trigger", "tsvector_update_trigger_column")
 BUILTINS: Final[tuple[Builtin, ...]] = (
-    *(Function(name, (), TRIGGER, _outside_trigger, volatility="v") for name in TRIGGER_FUNCTIONS),
     Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches, aliases=("@@@",)),
     Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches), aliases=("@@@",)),
     Operator(

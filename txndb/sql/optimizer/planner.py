@@ -83,6 +83,7 @@ def plan_statement(
     node: ast.Statement,
     *,
     to_run: bool = True,
+    for_cursor: bool = False,
     first_values: Callable[[Sequence[SqlType | None]], Sequence[Datum] | None] | None = None,
 ) -> Plan:
     """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
@@ -94,6 +95,8 @@ def plan_statement(
     bind_context.required_privileges.with_policies &= to_run
     if bind_context.variables is not None:
         node = bind_context.variables.prepared(bind_context, node)
+    if for_cursor and isinstance(node, ast.Query):
+        bind_context.cursor_query = node
     bind_context.plan_modifying_cte = partial(_bind_modification, bind_context)
     bound = (
         _bind_query(bind_context, node)
@@ -137,6 +140,7 @@ def plan_statement(
         and all(
             isinstance(root, Physical) or bind_context.catalog.is_temporary(root.table) for root in roots
         ),
+        row_sources=bind_context.row_sources,
         changes_read=changes_read,
         change_names={change.number: change.table.name for change in bind_context.changes},
         from_items=tuple(bind_context.from_items),
@@ -263,12 +267,12 @@ def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:
         raise too_many_targets()
     logical, names = QueryBinder(bind_context).bind_query(node, Scope())
     columns = logical.columns
-    if len(columns) > TARGETS_MAX:
+    if len(names) > TARGETS_MAX:
         raise too_many_targets()
     logical = rewrite(logical, bind_context.info.planner_settings.disabled_rules)
     locks = bool(bind_context.wait_policies)
     as_of = node.body.as_of if isinstance(node.body, ast.Select) else None
-    output = output_columns(bind_context, names, columns)
+    output = output_columns(bind_context, names, columns[: len(names)])
     return Rewritten(
         lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
         output=output,
@@ -361,7 +365,11 @@ def _dml_root(
     checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}
     if bound.kind == StatementKind.INSERT:
         return InsertPlan(
-            source=compact(physical, columns), conflict=_conflict_clause(bound, layout), **shared, **checks
+            source=compact(physical, columns),
+            conflict=_conflict_clause(bound, layout),
+            copy_filter=bound.copy_filter,
+            **shared,
+            **checks,
         )
     width = bound.table.next_position
     is_in_place = physical.width >= width and all(

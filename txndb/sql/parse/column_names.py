@@ -18,6 +18,8 @@ def _figured_name(node: ast.Expr) -> tuple[str, bool]:
     "case". These two names are weak.
     """
     match node:
+        case ast.FunctionCall(name=("pg_catalog", "xml_is_document")):
+            return "", False
         case ast.ColumnRef():
             return node.parts[-1], True
         case ast.FunctionCall():

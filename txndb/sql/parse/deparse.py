@@ -214,7 +214,24 @@ class _Deparser:
                 return f"OVERLAY({_words(operands, self._after('FOR', count))})"
         return ""
 
+    def _xml_syntax(self, n: ast.FunctionCall) -> str:
+        """Return the SQL/XML syntax that a call of a built-in function stands for, or ""."""
+        match n.name[-1], n.args:
+            case "xml_is_document", (value,):
+                return f"(({self.sql(value)}) IS DOCUMENT)"
+            case "xmlparse" | "xmlserialize" as name, (
+                value,
+                ast.Literal(kind="boolean") as is_document,
+                *length,
+            ):
+                operand = f"{'DOCUMENT' if is_document.value else 'CONTENT'} ({self.sql(value)})"
+                type_ = f"character varying({self.sql(length[0])})" if length else "text"
+                return f"XMLPARSE({operand})" if name == "xmlparse" else f"XMLSERIALIZE({operand} AS {type_})"
+        return ""
+
     def _call(self, n: ast.FunctionCall) -> str:
+        if (n.oid == ast.BUILT_IN or n.name[0] == "pg_catalog") and (xml := self._xml_syntax(n)):
+            return xml
         clauses = [arg for arg in n.args if isinstance(arg, ast.JsonClause)]
         args = list(map(self.sql, n.args[: len(n.args) - len(clauses)]))
         if n.variadic:

@@ -51,7 +51,7 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "TABLES": frozenset(("IN", "EOF", "SEMICOLON")),
     "OVER": UNRESERVED | {"LPAR", "IDENT"},
     "UNBOUNDED": frozenset(("PRECEDING", "FOLLOWING")),
-    "CURRENT": frozenset(("ROW",)),
+    "CURRENT": frozenset(("ROW", "OF")),
     "JOB": frozenset(("INTEGER", "PLUS", "MINUS", "WHEN")),
     "INTERVAL": _STRINGS | _PAREN | _UNITS,
     "TIME": _STRINGS | _PAREN | {"WITH_LA", "WITHOUT_LA", "ZONE"},
@@ -97,6 +97,8 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "WITHOUT": (frozenset(("TIME",)), "WITHOUT_LA"),
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
+    "XMLPARSE": (_PAREN, "XMLPARSE_LA"),
+    "XMLSERIALIZE": (_PAREN, "XMLSERIALIZE_LA"),
 }
 """Keywords that become a different token when certain words follow, as in PostgreSQL's base_yylex.
 
@@ -255,9 +257,23 @@ def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
             continue
         if (token[0], tokens[at + 1][0]) == ("WITH", "TIME") and tokens[at + 2][0] != "ZONE":
             continue
+        if rule[0] is _PAREN and not _begins_xml_operand(tokens, at + 2):
+            continue
         kind = "WITH_UNIQUE_LA" if tokens[at + 1][0] == "UNIQUE" else rule[1]
         tokens[at] = Token(kind, token.value, token.start, token.end)
     return tokens
+
+
+def _begins_xml_operand(tokens: list[Token], at: int) -> bool:
+    """Whether DOCUMENT or CONTENT and a value follow, instead of the arguments of a user's function."""
+    if tokens[at - 3].kind in ("DOT", "FUNCTION", "PROCEDURE", "ROUTINE", "AGGREGATE", "TABLE", "EXISTS"):
+        return False
+    if tokens[at].kind != "IDENT" or tokens[at].value not in ("document", "content"):
+        return False
+    kind = tokens[at + 1].kind
+    if kind in UNRESERVED:
+        return kind not in ("AT", "BETWEEN", "OPERATOR")
+    return kind in _CONSTANTS or kind in ("IDENT", "LPAR", "CASE", "CAST", "LEFT", "RIGHT")
 
 
 def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:

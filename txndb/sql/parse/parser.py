@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from functools import cache, lru_cache
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any, Final, cast
 
 import msgspec
@@ -29,7 +29,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, tokenize
 
-_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
+_UNSUPPORTED_FIRST: Final = words("""checkpoint import load security""")
 _DDL_VERBS: Final = words("create drop alter")
 _TWO_WORDS: Final = words(
     """access event foreign materialized operator user default large procedural trusted"""
@@ -40,6 +40,7 @@ _OBJECTS: Final = words(
     schema sequence server statistics system tablespace transform trigger trusted type user view"""
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language large foreign parameter")
+_UNSUPPORTED_XML: Final = words("xmlelement xmlexists xmlforest xmlpi xmlroot xmltable")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
@@ -198,7 +199,7 @@ def _reject_unsupported_statement(tokens: list[Token]) -> None:
     """Raise 0A000 if the first words show a PostgreSQL statement that txndb does not support."""
     first = tokens[0]
     word = first.value
-    if first.kind not in ("IDENT", "GRANT", "DO", "CLUSTER", "CREATE", "DROP", "ALTER"):
+    if first.kind not in ("IDENT", "GRANT", "DO", "CREATE", "DROP", "ALTER"):
         return
     if word in _UNSUPPORTED_FIRST:
         raise FeatureNotSupportedError(f"{word.upper()} is not supported yet", position=first.start + 1)
@@ -263,6 +264,19 @@ def _is_mixed_with_split(tokens: list[Token], at: Token) -> bool:
     return before.kind == "COMMA" and any(t.value.lower() == "split" for t in tokens)
 
 
+def _xml_construct_around(tokens: list[Token], at: Token) -> str:
+    """Return the name of the unsupported SQL/XML construct in whose parentheses a token is, or ""."""
+    callers = []
+    for before, token in pairwise(tokens):
+        if token.start >= at.start:
+            break
+        if token.kind == "LPAR":
+            callers.append(before.value)
+        elif token.kind == "RPAR":
+            del callers[-1:]
+    return next((name.upper() for name in callers if name in _UNSUPPORTED_XML), "")
+
+
 def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
     """Raise 0A000 instead of a syntax error at a PostgreSQL clause that txndb does not support."""
     first = tokens[0].value
@@ -288,7 +302,7 @@ def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
         what = f"{first.upper()} … ON {min(kinds).upper()}"
     elif first == "alter" and at.start and _is_mixed_with_split(tokens, at):
         what = "SPLIT AT with other actions"
-    elif first in ("update", "delete") and at.value == "of":
-        what = "WHERE CURRENT OF"
+    else:
+        what = _xml_construct_around(tokens, at)
     if what:
         raise FeatureNotSupportedError(f"{what} is not supported yet", position=at.start + 1) from None

@@ -30,6 +30,7 @@ from txndb.sql.plan.logical import (
     StatementKind,
 )
 from txndb.sql.plan.routine_call import RoutineCall
+from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
@@ -613,6 +614,8 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     source: Physical
     layout: dict[int, int]
+    copy_filter: Expr | None = None
+    """The WHERE of COPY FROM, which COPY applies itself. Its column ids are positions."""
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
     """The expressions of the generated columns, by position."""
@@ -713,11 +716,13 @@ class Replanner(Protocol):
 
 
 class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
-    """A planned statement. The rows of a query's root hold exactly its output columns."""
+    """A planned statement. The rows of a query's root hold its output columns, and those of `row_sources`."""
 
     root: Root
     output: tuple[OutputColumn, ...] | None
     """The result columns, or None if no rows are returned."""
+    row_sources: tuple[RowSource, ...] = ()
+    """For a cursor, the tables whose keys follow the output columns in each row."""
     choices: Replanner | None = None
     """Plans the statement again. It is None unless other parameter values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()

@@ -1,20 +1,42 @@
-"""The trigger functions tsvector_update_trigger and tsvector_update_trigger_column."""
+"""The built-in trigger functions, which maintain a tsvector column or suppress redundant updates."""
 
 from __future__ import annotations
 
+from itertools import compress
+
+from txndb.encoding.rows import pack_row, written
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.text_search import database_search_objects
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.trigger_events import TriggerEvent
+from txndb.sql.functions.triggers import SUPPRESS_UPDATES
 from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.search import words
 
 
-def update_search_column(firing: TriggerEvent, env: EvalContext) -> Record:
+def fire_built_in(firing: TriggerEvent, env: EvalContext) -> Record | None:
+    """Return the row to write, or None to skip it."""
+    if firing.trigger.built_in == SUPPRESS_UPDATES:
+        return _unless_redundant(firing)
+    return _update_search_column(firing, env)
+
+
+def _unless_redundant(firing: TriggerEvent) -> Record | None:
+    """Compare the rows as they are stored, so that 1.0 differs from 1.00 and the types need no equality."""
+    if firing.old is None or firing.new is None or firing.trigger.timing != "BEFORE":
+        message = f"{SUPPRESS_UPDATES} must be fired BEFORE each row of an UPDATE"
+        raise sql_error(SqlState.TRIGGER_PROTOCOL_VIOLATED, message)
+    # The new row's generated columns have not been computed yet.
+    is_given = [column.generated is None for column in firing.table.columns if not column.hidden]
+    old, new = (pack_row(list(map(written, compress(row, is_given)))) for row in (firing.old, firing.new))
+    return None if old == new else firing.new
+
+
+def _update_search_column(firing: TriggerEvent, env: EvalContext) -> Record:
     """Return the new row with its tsvector column computed. The trigger's arguments name the tsvector column, the
     text search configuration (or a column that holds it), and the source text columns.
     """

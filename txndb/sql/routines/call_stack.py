@@ -387,6 +387,7 @@ class CallStack:
         wait(transactions.commit_implicit() if commit else transactions.drop_implicit())
         self.commits += commit
         ended = self.block
+        ended.key_changes = None  # Its cursors can no longer change their rows.
         self.block = transactions.open_implicit(isolation or (ended.isolation if chain else None))
         if chain and ended.read_only:
             self.block.set_read_only(True)

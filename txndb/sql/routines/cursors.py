@@ -38,7 +38,8 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
         name = None
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
-    rows, made = frame.rows(step.query)
+    outcome = frame.query(step.query, for_cursor=True)
+    rows, made = outcome.result_set()
     if name is None:
         call_stack.cursors_named += 1
         name = frame.values[step.slot] = f"<unnamed portal {call_stack.cursors_named}>"
@@ -48,6 +49,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     if store is not rows:
         store.extend(list(rows))
     cursor = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
+    call_stack.session.queries.follow_rows(cursor, outcome.row_sources)
     cursor.settle(getsizeof(name))
     opened[name] = cursor
     frame.open_cursor_slots |= {step.slot}

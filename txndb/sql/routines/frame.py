@@ -27,6 +27,7 @@ from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.reader import first_target
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.logical import StatementKind
+from txndb.sql.plan.row_sources import RowSource
 from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
 from txndb.sql.session.planning.source import Source
@@ -43,6 +44,14 @@ class StatementOutcome(NamedTuple):
     affected: int
     rows: Sequence[Row]
     made: type[Record] | None
+    row_sources: tuple[RowSource, ...] = ()
+
+    def result_set(self) -> tuple[Sequence[Row], type[Record]]:
+        if self.made is None:
+            raise sql_error(
+                SqlState.INVALID_CURSOR_DEFINITION, "cannot open a statement that returns no rows as cursor"
+            )
+        return self.rows, self.made
 
 
 class Activation:
@@ -87,13 +96,15 @@ class Activation:
             sql.text, sql.node, param_types=types, variables=replace(self.program.body.given, slots=sql.slots)
         )
 
-    def planned(self, sql: pl.Sql) -> PlannedStatement:
+    def planned(self, sql: pl.Sql, *, for_cursor: bool = False) -> PlannedStatement:
         """Return the plan of one of the function's statements, planning it again if the cached plan is out of date."""
         rows = self.program.rows_in(sql)
         key = (sql, *[type(self.values[slot]) for slot in rows]) if rows else sql
         found = self.program.plans.get(key)
         if found is None or not self.call_stack.is_current(found):
-            found = self.program.plans[key] = self.call_stack.plan(self._source(sql))
+            found = self.program.plans[key] = self.call_stack.plan(
+                replace(self._source(sql), for_cursor=for_cursor)
+            )
         return found
 
     # --- expressions
@@ -126,22 +137,19 @@ class Activation:
 
     # --- statements
 
-    def query(self, sql: pl.Sql | pl.Dynamic, wanted: int = 0) -> StatementOutcome:
+    def query(
+        self, sql: pl.Sql | pl.Dynamic, wanted: int = 0, *, for_cursor: bool = False
+    ) -> StatementOutcome:
         """Run a statement. A query may stop after the first `wanted` rows."""
         if isinstance(sql, pl.Dynamic):
-            return self._dynamic(sql)
+            return self._dynamic(sql, for_cursor=for_cursor)
         if isinstance(sql.node, PLANNED):
-            return self._run(self.planned(sql), self.values, wanted)
+            return self._run(self.planned(sql, for_cursor=for_cursor), self.values, wanted)
         return self._utility(self._source(sql), self.values)
 
     def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[Sequence[Row], type[Record]]:
         """Run a statement, and return all its rows and their `Record` class. Raise 42P11 if it has no result set."""
-        _, rows, made = self.query(sql)
-        if made is None:
-            raise sql_error(
-                SqlState.INVALID_CURSOR_DEFINITION, "cannot open a statement that returns no rows as cursor"
-            )
-        return rows, made
+        return self.query(sql).result_set()
 
     def _must_be_volatile(self, what: str) -> None:
         """Reject the statement `what`, which may write, if this function or one of its callers is stable or immutable.
@@ -157,7 +165,9 @@ class Activation:
             return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
         if found.locks:
             self._must_be_volatile(found.kind if found.kind != StatementKind.SELECT else "SELECT FOR UPDATE")
-        return StatementOutcome(*self.call_stack.run(found, values, wanted), planned.made)
+        return StatementOutcome(
+            *self.call_stack.run(found, values, wanted), planned.made, found.plan.row_sources
+        )
 
     def _utility(self, source: Source, values: Sequence[Datum]) -> StatementOutcome:
         if (
@@ -194,7 +204,7 @@ class Activation:
                 domain = self.call_stack.cached(None, lambda st: find_domain(st, name))
         return value, type_.with_collation(domain.collation if isinstance(domain, TypeDesc) else None)
 
-    def _dynamic(self, sql: pl.Dynamic) -> StatementOutcome:
+    def _dynamic(self, sql: pl.Dynamic, *, for_cursor: bool) -> StatementOutcome:
         """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
@@ -213,7 +223,13 @@ class Activation:
             if self.program.body.given.is_uncorrected and isinstance(node, PLANNED):
                 kind = "uncorrected dynamic"
                 node = as_written_before(node)
-            source = Source(text[node.pos - 1 : node.end], node, param_types=types, kinds=(kind, *types))
+            source = Source(
+                text[node.pos - 1 : node.end],
+                node,
+                param_types=types,
+                kinds=(kind, for_cursor, *types),
+                for_cursor=for_cursor,
+            )
             if (
                 slots
                 or not isinstance(node, PLANNED)
@@ -333,8 +349,10 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
         frame.query(sql)
     if result == VOID:
         return [] if function.returns_set else None
-    _, rows, made = (
-        frame.query(statements[-1], 0 if function.returns_set else 1) if statements else (0, [], None)
+    _, rows, made, _ = (
+        frame.query(statements[-1], 0 if function.returns_set else 1)
+        if statements
+        else StatementOutcome(0, [], None)
     )
     types = None if made is None else made.types
     whole = frame.call_stack.cached((made, result), lambda st: gives_whole_result(st.catalog, types, result))

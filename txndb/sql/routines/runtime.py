@@ -26,10 +26,11 @@ from txndb.sql.executor.context import ExecContext, WriteWatcher
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
+from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import Do
 from txndb.sql.plan.expr import columns_of
 from txndb.sql.plan.routine_call import RoutineCall
-from txndb.sql.routines.built_in_triggers import update_search_column
+from txndb.sql.routines.built_in_triggers import fire_built_in
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
@@ -37,9 +38,10 @@ from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.routines.shared_snapshot import SharedSnapshot
 from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
 from txndb.sql.session.blocks.block import Block
+from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types import EvalContext
-from txndb.sql.types.core import TRIGGER, VOID
+from txndb.sql.types.core import TRIGGER, VOID, SqlType
 
 T = TypeVar("T")
 
@@ -175,22 +177,41 @@ class Routines:
                     frame.values[slot] = value
             return self._run(frame)
 
+    def query(self, sql: str) -> tuple[Sequence[SqlType], Sequence[Row]]:
+        """Run a query for a stable built-in function. Return the types of its columns, and its rows."""
+        self._running()
+        return self._nested(partial(self._query, sql), lambda: f'SQL statement "{sql}"', steady=True)
+
+    def _query(self, sql: str) -> tuple[Sequence[SqlType], Sequence[Row]]:
+        result: tuple[Sequence[SqlType], Sequence[Row]] = (), ()
+        for node in self._context.services.parsed(sql):
+            source = Source(sql[node.pos - 1 : node.end], node, params_absent=True, kinds=("absent",))
+            found = self.call_stack.plan(source).found if isinstance(node, ast.Query) else None
+            if found is None or found.plan.locks:
+                raise FeatureNotSupportedError(
+                    "only a query without locks is allowed in a non-volatile function"
+                )
+            result = [column.type for column in found.output or ()], self.call_stack.run(found, ())[1]
+        return result
+
     def _run(self, frame: Activation) -> Datum:
-        call_stack = self.call_stack
         function = frame.program.function
         code = frame.program.body.code
+        steady = function.volatility != "v"
+        if isinstance(code, list):
+            work = partial(run_sql_function, frame, code)
+            return self._nested(work, lambda: f'SQL function "{function.name}"', steady=steady)
+        interpreter = Interpreter(frame, code)
+        return self._nested(partial(interpreter.run), interpreter.where, steady=steady)
+
+    def _nested(self, work: partial[T], place: Callable[[], str], *, steady: bool) -> T:
+        """Run `work` one level deeper in the call stack. `place` returns its line of an error's CONTEXT."""
+        call_stack = self.call_stack
         if len(call_stack.places) >= DEPTH_MAX:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
         call_stack.step()
-        if isinstance(code, list):
-            work = partial(run_sql_function, frame, code)
-            call_stack.places.append(lambda: f'SQL function "{function.name}"')
-        else:
-            interpreter = Interpreter(frame, code)
-            work = partial(interpreter.run)
-            call_stack.places.append(interpreter.where)
+        call_stack.places.append(place)
         snapshot = call_stack.snapshot
-        steady = function.volatility != "v"
         call_stack.steady += steady
         if not steady:
             call_stack.snapshot = None
@@ -245,7 +266,7 @@ class Routines:
         trigger = firing.trigger
         table = firing.table
         if trigger.built_in:
-            return update_search_column(firing, self._context.env)
+            return fire_built_in(firing, self._context.env)
         call, constants = self.call_stack.cached(
             ("trigger", trigger.id), lambda st: _of_trigger(st, trigger, table)
         )

@@ -197,6 +197,7 @@ class SessionContext:
             settings.get("pg_trgm.strict_word_similarity_threshold")
         )
         self.env.is_replica = settings.get("session_replication_role") == "replica"
+        self.env.wants_xml_documents = settings.get("xmloption") == "document"
         self.env.hnsw_ef_search = int(settings.get("hnsw.ef_search"))
         self.env.ivfflat_probes = int(settings.get("ivfflat.probes"))
         self.info.application_name = settings.get("application_name")

@@ -29,6 +29,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "CREATE INDEX CONCURRENTLY"
         case ast.Drop(concurrently=True):
             return "DROP INDEX CONCURRENTLY"
+        case ast.Cluster(table=None):
+            return "CLUSTER"
         case ast.Reindex(concurrently=True):
             return "REINDEX CONCURRENTLY"
         case ast.Reindex(is_for_many_tables=True):

@@ -26,7 +26,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
 from txndb.sql.large_values import PART_BYTES, paced
-from txndb.sql.types import bits, embeddings, hstore, macaddr, network
+from txndb.sql.types import bits, embeddings, hstore, macaddr, network, xmltext
 from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import MULTIRANGES, REG_OIDS, SqlType, element_of, find_type, format_type
@@ -280,6 +280,8 @@ for _one, _other in (
 for _several, _single in MULTIRANGES.items():
     _explicit(t.type_by_oid(_single), t.type_by_oid(_several), multiranges.of)
 
+_assignment(t.XML, _STRINGS)
+_explicit(_STRINGS, t.XML, lambda ctx, text: xmltext.parse(text, ctx), needs=_SESSION)
 _assignment(t.JSON, t.JSONB, jsontext.canonical)
 _assignment(t.JSONB, t.JSON)
 _explicit(t.JSONB, t.BOOL, jsonscalars.boolean)
@@ -305,7 +307,9 @@ for _type in (t.INT4, t.INT8):
     _explicit(_type, t.BIT, bits.of_integer(8 * _type.length))
     _explicit(t.BIT, _type, bits.to_integer(8 * _type.length, str(_type)))
 
-_TEXT_NEEDS_SESSION: Final = REG_OIDS | {oid for oid, one in t.DEFINITIONS.items() if one.category == "D"}
+_TEXT_NEEDS_SESSION: Final = REG_OIDS | {
+    oid for oid, one in t.DEFINITIONS.items() if one.category == "D" or oid == t.XML.oid
+}
 _OUTPUT_NEEDS_SESSION: Final = REG_OIDS | {
     one.oid for one in (t.BYTEA, t.FLOAT4, t.FLOAT8, t.DATE, t.TIMESTAMP, t.TIMESTAMPTZ, t.INTERVAL, t.RECORD)
 }

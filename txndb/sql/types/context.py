@@ -59,6 +59,7 @@ class RoutineCalls(Protocol):
     trigger_depth: int
 
     def call(self, call: Any, values: Sequence[Any]) -> Any: ...
+    def query(self, sql: str) -> tuple[Sequence[Any], Sequence[tuple[Datum, ...]]]: ...
     def subquery(self, query: Any, params: Sequence[Any], outer: tuple[Any, ...]) -> Any: ...
 
 
@@ -136,6 +137,8 @@ class EvalContext:
     strict_word_similarity_threshold: float = 0.5
     is_replica: bool = False
     """Whether `session_replication_role` is `replica`, which switches off foreign keys and ordinary triggers."""
+    wants_xml_documents: bool = False
+    """Whether `xmloption` is `document`."""
     hnsw_ef_search: int = 40
     ivfflat_probes: int = 1
     txn_time_us: int | None = None
@@ -154,6 +157,8 @@ class EvalContext:
     routines: RoutineCalls | None = None
     check_index: Callable[[int], None] | None = None
     """Verifies the index with this oid, for the extension amcheck."""
+    current_row_key: Callable[..., tuple[Datum, ...]] | None = None
+    """The method of that name of the session's `OpenQueries`, for WHERE CURRENT OF."""
     scans: ScanCounts = field(default_factory=lambda: defaultdict(int))
     """The node's counts, to which the executor adds each scan that it starts."""
 

@@ -25,7 +25,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.releases.versions import Since
-from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods
+from txndb.sql.types import cubes, embeddings, hstore, ltree, points, typmods, xmltext
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.postgres_versions import PostgresVersion
@@ -280,6 +280,9 @@ CUBE: Final = _define(
 POINT: Final = _define(
     600, 1017, "point", "G", points.VALUES, ordered=False, comparisons=False, stored_since=Since.SPATIAL_TYPES
 )
+XML: Final = _define(
+    142, 143, "xml", "U", xmltext.VALUES, ordered=False, comparisons=False, stored_since=Since.XML
+)
 
 INT4RANGE: Final = _range(3904, "int4", INT4, 4451, 6150)
 NUMRANGE: Final = _range(3906, "num", NUMERIC, 4532, 6151)
@@ -495,7 +498,8 @@ def yields_to_users(name: str, postgres: PostgresVersion) -> bool:
 
     Schemas may have defined the name before txndb did, and it must keep its meaning there.
     """
-    return not postgres.prefers_built_in_names and name.removeprefix("_") == POINT.name
+    element = name.removeprefix("_")
+    return element == XML.name or (element == POINT.name and not postgres.prefers_built_in_names)
 
 
 def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = False) -> SqlType:

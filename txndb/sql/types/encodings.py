@@ -158,3 +158,21 @@ def encode(text: str, encoding: Encoding) -> bytes:
     except UnicodeEncodeError as wrong:
         lacking = text[wrong.start].encode()
         raise _no_equivalent(lacking, UTF8.name, encoding.name) from None
+
+
+def supported_encoding(name: str, role: str) -> Encoding:
+    """Look up the encoding of a conversion. `role` is "source" or "destination"."""
+    encoding = find_encoding(name)
+    if encoding is None:
+        raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid {role} encoding name "{name}"')
+    if not encoding.codec:
+        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f'encoding "{name}" is not supported')
+    return encoding
+
+
+def convert_from(value: bytes, encoding: str) -> str:
+    decoder = Decoder(supported_encoding(encoding, "source"))
+    text = decoder.feed(value, last=True)
+    if decoder.error is not None:
+        raise decoder.error
+    return text

@@ -15,7 +15,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.binder.definitions.resolver import list_node, type_node
@@ -24,6 +24,7 @@ from txndb.sql.binder.modify.fk_relations import use_children, use_parents
 from txndb.sql.binder.modify.implication import implies
 from txndb.sql.binder.modify.returning import Returning, bind_returning
 from txndb.sql.binder.modify.targets import DmlTarget
+from txndb.sql.binder.query.current_of import current_row_conditions
 from txndb.sql.binder.query.from_clause import bind_from, make_scan, over_columns
 from txndb.sql.binder.query.inheritance import is_append_rel, partition_condition
 from txndb.sql.binder.query.queries import QueryBinder
@@ -54,7 +55,16 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest, MakeArray, columns_of, transform
-from txndb.sql.plan.logical import ApplyKind, Join, JoinKind, Logical, Project, StatementKind, ValuesRows
+from txndb.sql.plan.logical import (
+    ApplyKind,
+    Filter,
+    Join,
+    JoinKind,
+    Logical,
+    Project,
+    StatementKind,
+    ValuesRows,
+)
 from txndb.sql.plan.physical import NOT_NULL_CHECK, PARTITION_CHECK, MergeAction
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
@@ -87,6 +97,7 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     returning: Returning
     views: tuple[tuple[str, Expr], ...] = ()
     actions: tuple[MergeAction, ...] = ()
+    copy_filter: Expr | None = None
 
 
 def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -> Expr:
@@ -190,8 +201,27 @@ class DmlBinder:
             checks=self.checks(table, scan.columns),
             generated=self.generated(table, scan.columns),
             conflict=conflict,
+            copy_filter=self._copy_filter(node.where)
+            if isinstance(node, ast.FilteredInsert) and node.where
+            else None,
             views=self.target.checked(scan.columns),
             returning=returning,
+        )
+
+    def _copy_filter(self, where: ast.Expr) -> Expr:
+        """Bind the WHERE of COPY FROM. Its column ids are positions in the stored row."""
+        table = self.target.table
+        cols = make_scan(self.st, table, table.name).columns
+        condition = over_columns(self.st, table, cols, "COPY FROM WHERE conditions").bind_condition(
+            where, "WHERE"
+        )
+        columns = {col.id: column for col, column in zip(cols, table.columns, strict=True)}
+        if any(columns[read].generated is not None for read in columns_of(condition)):
+            raise sql_error(
+                SqlState.INVALID_COLUMN_REFERENCE, "the WHERE clause of COPY cannot read generated columns"
+            )
+        return transform(
+            condition, lambda e: Col(e.type, columns[e.id].position) if isinstance(e, Col) else None
         )
 
     def resolve_target(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], *events: str) -> TableDesc:
@@ -491,11 +521,18 @@ class DmlBinder:
     ) -> tuple[Logical, Scope]:
         scope = self.target.scope(scan.columns, alias)
         plan: Logical = scan
+        if isinstance(where, ast.CurrentOf):
+            if self.target.views or self.target.instead:
+                raise FeatureNotSupportedError("WHERE CURRENT OF cannot be used on a view")
+            plan = Filter(
+                scan.columns, scan, current_row_conditions(self.st, where, self.target.table, scan.columns)
+            )
+            where = None
         if others:
             more = Scope()
             right = bind_from(self.queries, others, more)
             scope.merge(more)
-            plan = Join((*scan.columns, *right.columns), JoinKind.INNER, scan, right, ())
+            plan = Join((*scan.columns, *right.columns), JoinKind.INNER, plan, right, ())
         return self.queries.filtered(plan, scope, where), scope
 
     def assignments(

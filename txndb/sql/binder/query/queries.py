@@ -15,6 +15,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.binder.query.current_of import hidden_keys
 from txndb.sql.binder.query.from_clause import bind_from
 from txndb.sql.binder.query.grouping import compute_virtual_keys, group
 from txndb.sql.binder.query.grouping_sets import all_keys, grouping_sets, keys_of
@@ -425,25 +426,18 @@ class SelectBinder:
                 fns.must_compare(target.expr.type, start_of(target.node))
         items = self._sort_items(targets)
         on = [self._distinct_key(node, targets) for node in select.distinct_on]
-        having = None
-        if select.having is not None:
-            windows = self.exprs.windows
-            self.exprs.windows = None
-            self.exprs.clause = "HAVING"
-            self.exprs.sets_allowed = False
-            having = self.exprs.bind_condition(select.having, "HAVING")
-            self.exprs.windows = windows
-            self.exprs.clause = ""
-            self.exprs.sets_allowed = True
+        having = None if select.having is None else self._bind_having(select.having)
         grouped = bool(select.group_by) or having is not None
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on
         exprs += [having] if having is not None else []
+        stored_rows = None
         if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs)):
             what = "GROUP BY clause" if select.group_by else "HAVING clause"
             self._must_not_lock(what if grouped else "aggregate functions")
             plan, exprs = self._group(plan, targets, exprs)
         else:
             plan = self.exprs.take_applies(plan)
+            stored_rows = plan
         if having is not None:
             plan = Filter(plan.columns, plan, (exprs.pop(),))
         before = plan
@@ -461,13 +455,28 @@ class SelectBinder:
         outputs = exprs[: len(targets)]
         keys = exprs[len(targets) : sorted_by]
         on = exprs[sorted_by:]
+        if self.query is self.st.cursor_query and plan is stored_rows and not select.distinct:
+            outputs += hidden_keys(self.st, self.query, self.scope, len(outputs))
         if sets_last and any(map(contains_set, outputs)):
             plan = self._sets_of_distinct(plan, names, outputs, keys, items, on)
         else:
-            plan = self._output(plan, names, outputs, keys, items, on)
+            plan = self._output(plan, names + [""] * (len(outputs) - len(names)), outputs, keys, items, on)
         domains = [domain_of(self.st, target.node, target.expr) for target in targets]
-        self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
+        self.st.domains.update(
+            zip((column.id for column in plan.columns[: len(names)]), domains, strict=True)
+        )
         return plan, names
+
+    def _bind_having(self, condition: ast.Expr) -> Expr:
+        windows = self.exprs.windows
+        self.exprs.windows = None
+        self.exprs.clause = "HAVING"
+        self.exprs.sets_allowed = False
+        having = self.exprs.bind_condition(condition, "HAVING")
+        self.exprs.windows = windows
+        self.exprs.clause = ""
+        self.exprs.sets_allowed = True
+        return having
 
     def _bind_keys_for_subqueries(self, plan: Logical) -> Logical:
         """Prepare the GROUP BY keys that a subquery may read, or that contain one, before the select list is bound."""

@@ -60,7 +60,7 @@ class ChildCtid(msgspec.Struct, frozen=True, eq=False):
         return env.ctids.of_row(env.txn_time_us, *self.locate(table_id, row))
 
 
-def _key_space(catalog: Catalog, table: TableDesc) -> KeySpace:
+def key_space(catalog: Catalog, table: TableDesc) -> KeySpace:
     if not table.has_primary_key:
         return KeySpace(table.id)  # Hidden row ids are unique in the cluster.
     owner = table
@@ -69,6 +69,22 @@ def _key_space(catalog: Catalog, table: TableDesc) -> KeySpace:
             owner = ancestor
     has_relatives = bool(owner.parent_ids or (owner.child_ids and not owner.strategy))
     return KeySpace(owner.id, always_hashed=has_relatives)
+
+
+def ctid_of(catalog: Catalog, table: TableDesc, cols: Sequence[Col]) -> Call:
+    """Return the `ctid` of a scan. The call's arguments are the columns that identify a row."""
+    key = key_of(table, cols)
+    ctid: Ctid | ChildCtid = Ctid(key_space(catalog, table))
+    if is_append_rel(table):
+        if table.strategy and table.has_primary_key:
+            by_position = {column.position: col for column, col in zip(table.columns, cols, strict=True)}
+            key = tuple(by_position[position] for position in table.primary.columns)
+        else:
+            children = storage_tables_of(catalog, table_of(catalog, table.id))
+            ctid = ChildCtid(
+                {child.id: (key_space(catalog, child), child.primary.columns) for child in children}
+            )
+    return Call(TID, "ctid", key, ctid, volatility="s", needs="session")
 
 
 def system_columns(
@@ -88,7 +104,6 @@ def system_columns(
     visible = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     table_oid = key[0] if is_append_rel(table) else of_row(Const(OID, table.id))
     catalog = catalog.tracking(None)  # Reading one table must not block DDL on other tables of its hierarchy.
-    ctid: Ctid | ChildCtid = Ctid(_key_space(catalog, table))
     xmin = xmin_of(tuple(visible.values()))
     if is_append_rel(table):
         children = storage_tables_of(catalog, table_of(catalog, table.id))
@@ -96,14 +111,8 @@ def system_columns(
             child.id: [column.position for column in visible_columns(child).values()] for child in children
         }
         xmin = Call(XID, "xmin", key, partial(_child_checksum, positions), volatility="s")
-        if table.strategy and table.has_primary_key:
-            key = tuple(visible[table.column_at(position).name] for position in table.primary.columns)
-        else:
-            ctid = ChildCtid(
-                {child.id: (_key_space(catalog, child), child.primary.columns) for child in children}
-            )
     values = {
-        "ctid": Call(TID, "ctid", key, ctid, volatility="s", needs="session"),
+        "ctid": ctid_of(catalog, table, cols),
         "xmin": of_row(xmin),
         "xmax": of_row(Const(XID, 0)),
     }

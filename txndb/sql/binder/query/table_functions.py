@@ -40,6 +40,8 @@ class _Rows(NamedTuple):
     maker: str
     args: tuple[Expr, ...]
     results: Sequence[tuple[SqlType, str]]
+    is_defined: bool = False
+    """Whether the results are already the columns of the column definition list."""
 
 
 def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
@@ -87,14 +89,14 @@ def _bind_functions(
         plan = Project(
             columns, join_function_scan(st, exprs.take_applies(ValuesRows((), ((),))), scan), columns
         )
-    if defined is not None and _name(first) not in ROW_FUNCTIONS:
+    if defined is not None and not parts[0].is_defined:
         if len(results) > 1 or results[0][0].oid != RECORD.oid:
             raise _needs_no_definitions(item)
         row = Call(defined, "defined", columns[:1], partial(_as_defined, defined))
         plan = Project((st.new_col(defined, alias), *columns[1:]), plan, (row, *columns[1:]))
     names = [column.name for column in columns]
     types = [column.type for column in plan.columns]
-    if defined is None or _name(first) not in ROW_FUNCTIONS:
+    if defined is None or not parts[0].is_defined:
         plan, names = spread_rows(st, plan, names)
     return _in_domains(exprs, plan, item.definitions), names, alias, [TEXT] * len(names) if defined else types
 
@@ -127,8 +129,11 @@ def _bind(
         own = _of_user(exprs, item, call, defined)
         if own is not None:
             return [own]
-        if defined is not None and name in ROW_FUNCTIONS:
-            return [_Rows(*fns.defined_rows(st, call, [exprs.bind(a) for a in call.args], item.definitions))]
+        if name in ROW_FUNCTIONS or name == "crosstab":
+            args = [exprs.bind(a) for a in call.args]
+            if defined is None:
+                raise _needs_definitions(call)
+            return [_Rows(*fns.defined_rows(st, call, args, item.definitions), is_defined=True)]
         if fns.is_set_returning(st, name, len(call.args)):
             calls = fns.lockstep_calls(st, call)
             return [_Rows(*fns.bind_set(st, c, [exprs.bind(a) for a in c.args], item.pos)) for c in calls]
@@ -152,8 +157,7 @@ def _of_user(
             position=call.pos,
         )
     if value.type == RECORD:
-        message = 'a column definition list is required for functions returning "record"'
-        raise sql_error(SqlState.SYNTAX_ERROR, message, position=call.pos)
+        raise _needs_definitions(call)
     routine = getattr(value.args[0] if isinstance(value, SetCall) else value, "fn", None)
     function = exprs.st.catalog.by_id(routine.function_id) if isinstance(routine, RoutineCall) else None
     outputs = [argument.name for argument in function.outputs] if isinstance(function, FunctionDesc) else []
@@ -170,6 +174,11 @@ def _of_user(
 def _one_row(value: Expr, name: str) -> _Rows:
     rows = Call(RECORD, name, (value,), lambda given: [(given,)], None, False, "s")
     return _Rows(CATALOG_ROWS, (rows,), [(value.type, name)])
+
+
+def _needs_definitions(call: ast.FunctionCall) -> SqlError:
+    message = 'a column definition list is required for functions returning "record"'
+    return sql_error(SqlState.SYNTAX_ERROR, message, position=call.pos)
 
 
 def _needs_no_definitions(item: ast.FunctionRef) -> SqlError:

@@ -49,6 +49,7 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     XID8,
+    XML,
     SqlType,
     array_of,
     element_of,
@@ -324,6 +325,8 @@ def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
     if resolver := st.resolving(name):
         if (found.element or found.oid) in (POINT.oid, CUBE.oid):
             st.check_storable(f"type {found}", Since.SPATIAL_TYPES)
+        if (found.element or found.oid) == XML.oid:
+            st.check_storable(f"type {found}", Since.XML)
         resolver.types[name.pos] = (
             node("type", domain.oid + bool(name.array_dims), -1) if domain else type_node(found)
         )

@@ -63,6 +63,7 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.comparison import PATTERN_SYMBOLS
 from txndb.sql.functions.hstore import POPULATING
+from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import ORDERED_SETS, SPECIAL_FORMS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
@@ -789,6 +790,8 @@ class ExprBinder:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
             return as_aggregate(self, node, own, self.applied)
+        if name in REFUSED:
+            raise FeatureNotSupportedError(f"{name}() is not supported: {REFUSED[name]}", position=node.pos)
         if name in SPECIAL_FORMS or (name in ("json", "json_object") and json_constructors.is_standard(node)):
             return self._special_form(node)
         node = by_position(self.st, node)

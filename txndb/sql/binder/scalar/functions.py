@@ -43,8 +43,8 @@ from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Op
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_constructor, resolve_set
-from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
+from txndb.sql.functions.tablefunc import crosstab
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
 from txndb.sql.plan.expr import (
@@ -346,8 +346,6 @@ def make_function(
     """Bind a call of a built-in function and coerce its arguments."""
     if schema and schema[-1] != "public" and not st.has_schema(schema[-1]):
         raise sql_error(SqlState.INVALID_SCHEMA_NAME, f'schema "{schema[-1]}" does not exist')
-    if name in REFUSED:
-        raise FeatureNotSupportedError(f"{name}() is not supported: {REFUSED[name]}")
     if name == "age" and [arg.type for arg in args] == [XID]:
         raise FeatureNotSupportedError("age(xid) is not supported: transaction ids have no order")
     found = st.virtual.find_function(name, len(args))
@@ -593,6 +591,11 @@ def defined_rows(
     Like `bind_set`, return the executor's name for the function, its arguments and its result columns.
     """
     name = call.name[-1]
+    if name == "crosstab":
+        _, args, _ = bind_set(st, call, given, call.pos)
+        results = [(resolve_type_name(st, d.type), d.name) for d in definitions]
+        pivot = partial(_LazyRows, crosstab, [type_ for type_, _ in results])
+        return CATALOG_ROWS, (Call(RECORD, name, args, pivot, volatility="s", needs="session"),), results
     if name not in ROW_FUNCTIONS or len(given) != 1:
         message = 'a column definition list is only allowed for functions returning "record"'
         raise sql_error(SqlState.SYNTAX_ERROR, message, position=definitions[0].pos)
@@ -626,6 +629,9 @@ def bind_set(
     st.used_extension = ""
     args, columns = set_returning(st, name, given, position)
     note_member(st, call)
+    if any(function.runs_queries for function in SET_FUNCTIONS[name]):
+        st.calls = True
+        st.shares_snapshot = True
     if name.startswith("regexp_"):
         function = resolve_set(name, tuple(arg.type for arg in args))
         rows = _call(st, args, function)

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from txndb.errors import FeatureNotSupportedError, QueryCanceledError, RetryError, SqlError, TxndbError
 from txndb.errors.sqlstate import SqlState
@@ -24,13 +24,14 @@ from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
 from txndb.sql.commands.copy.skipping import RowSkipper
 from txndb.sql.copy.binary import BinaryReader
-from txndb.sql.copy.insertion import insert_statement, stored_rows
+from txndb.sql.copy.insertion import insert_statement, row_filter, stored_rows
 from txndb.sql.copy.layout import copied_columns, layout_of
 from txndb.sql.copy.rows import RowBuffer, RowReader
 from txndb.sql.ddl.lookup import find_table, schema_id_of
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
+from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import InsertPlan
 from txndb.sql.session.api import Result
@@ -58,8 +59,6 @@ async def start_copy(
 
 
 async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> Result:
-    if node.where is not None:
-        raise FeatureNotSupportedError("COPY FROM … WHERE is not supported", position=node.pos)
     assert node.table is not None
     owns_block = block is None
     used = block if block is not None else session.transactions.open_copy()
@@ -116,8 +115,12 @@ async def _plan_insert(
         names = copied_columns(table, node)
         insert = insert_statement(node.table, names, node.pos, with_defaults=has_defaults)
         key = f"COPY {node.table} ({', '.join(names)}){' DEFAULT' * has_defaults}"
+        source = Source(key, node=insert)
+        if node.where is not None:
+            filtered = ast.FilteredInsert(**asdict(insert), where=node.where)
+            source = Source(f"{key} WHERE", node=filtered, is_cacheable=False)
         try:
-            planned_in, found = await session.planner.planned(Source(key, node=insert), block)
+            planned_in, found = await session.planner.planned(source, block)
         except SqlError as error:
             if (
                 error.code != SqlState.UNDEFINED_COLUMN
@@ -156,6 +159,9 @@ class CopyFrom:
         assert isinstance(found.operator, ModifyTable)
         self.insert = found.operator
         self.stored = stored_rows(found)
+        self._filter = row_filter(found)
+        self._rows_at_once = 1 if self._filter and found.plan.may_write else BATCH_ROWS
+        """A volatile function in WHERE must see the earlier rows."""
         table = found.operator.target.table
         self.found = found
         self.checks_at_end = (
@@ -213,24 +219,30 @@ class CopyFrom:
             raise await self._fail(error) from None
 
     def _is_batch_full(self) -> bool:
-        return len(self.batch.rows) >= BATCH_ROWS or self._unflushed_bytes >= BATCH_INPUT_BYTES
+        return len(self.batch.rows) >= self._rows_at_once or self._unflushed_bytes >= BATCH_INPUT_BYTES
 
     async def _check(self) -> None:
         """Check the constraints of the buffered rows after a malformed line was found, so that the error of the
         earliest bad row is the one reported.
         """
-        rows = self.batch.rows
-        if rows and (
-            bad := self.insert.target.constraints.first_violation(
-                await self.x.call(self.stored, rows), self.x
-            )
-        ):
-            bad[1].context = self.batch.context_with_text(bad[0])
+        if not self.batch.rows:
+            return
+        rows, indexes = await self._wanted(self.batch.rows, range(len(self.batch.rows)))
+        if rows and (bad := self.insert.target.constraints.first_violation(rows, self.x)):
+            bad[1].context = self.batch.context_with_text(indexes[bad[0]])
             raise bad[1]
+
+    async def _wanted(self, given: Rows, indexes: Sequence[int]) -> tuple[Rows, Sequence[int]]:
+        """Add the defaults to parsed rows. Return those that pass WHERE, with their indexes in the batch."""
+        rows = await self.x.call(self.stored, given)
+        if self._filter is None:
+            return rows, indexes
+        passing = await interruptible(partial(self._filter, rows, self.x.params, self.x.env))
+        return [rows[at] for at in passing], [indexes[at] for at in passing]
 
     async def _flush(self) -> None:
         batch = self.batch
-        given = batch.rows[:BATCH_ROWS]
+        given = batch.rows[: self._rows_at_once]
         taken_count = len(given)
         indexes: Sequence[int] = range(taken_count)
         if self.skipper is not None and given:
@@ -240,11 +252,12 @@ class CopyFrom:
                 batch.clear(taken_count)
                 self._unflushed_bytes = 0
                 return
-        if not self.count and self._is_batch_full() and not self.found.calls:
+        if not (self.count or self.loader) and self._is_batch_full() and not self.found.calls:
             self.loader = await bulk_loader_for(self.block, self.insert.target, self.x)
         try:
-            inserted_count = await (self.loader or self.insert).insert(
-                await self.x.call(self.stored, given), self.x
+            rows, indexes = await self._wanted(given, indexes)
+            inserted_count = (
+                await (self.loader or self.insert).insert(rows, self.x) if rows or self.found.calls else 0
             )
         except SqlError as error:
             if error.row is not None:

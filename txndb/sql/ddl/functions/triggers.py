@@ -18,7 +18,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.expressions.definitions import define_when
 from txndb.sql.ddl.lookup import column_of
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
-from txndb.sql.functions.text_search import TRIGGER_FUNCTIONS
+from txndb.sql.functions.triggers import TRIGGER_FUNCTIONS
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
@@ -99,7 +99,7 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc | None:
     """Return a trigger's function, or None if it is built in."""
     found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
     if name.name in TRIGGER_FUNCTIONS and found is None and name.schema in (None, "pg_catalog"):
-        c.needs(f"triggers with {name.name}", name.pos, Since.BUILT_IN_TRIGGERS)
+        c.needs(f"triggers with {name.name}", name.pos, TRIGGER_FUNCTIONS[name.name])
         return None
     if found is None:
         raise sql_error(SqlState.UNDEFINED_FUNCTION, f"function {name}() does not exist")

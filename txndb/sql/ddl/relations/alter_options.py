@@ -87,10 +87,20 @@ async def set_persistence(c: DdlContext, table: TableDesc, action: ast.SetPersis
     return with_persistence(c, table, action.persistence)
 
 
-async def cluster_on(c: DdlContext, table: TableDesc, action: ast.ClusterOn) -> TableDesc:
-    index = _index(table, action.index)
-    if table.strategy or (index and (index.where >= 0 or index.method not in ("btree", "gist"))):
+def clustering_index(table: TableDesc, name: str | None) -> IndexDesc | None:
+    """Return the named index, or raise 0A000 if it does not order all rows."""
+    index = _index(table, name)
+    if index and (index.where >= 0 or index.method not in ("btree", "gist")):
         raise FeatureNotSupportedError(f'cannot cluster "{table.name}" on this index')
+    return index
+
+
+async def cluster_on(c: DdlContext, table: TableDesc, action: ast.ClusterOn) -> TableDesc:
+    index = clustering_index(table, action.index)
+    if table.strategy:
+        raise FeatureNotSupportedError(
+            f'cannot mark an index of the partitioned table "{table.name}" as clustered'
+        )
     return _with_mark(c, table, index, "indisclustered")
 
 

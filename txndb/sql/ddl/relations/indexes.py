@@ -29,7 +29,7 @@ from txndb.sql.executor.indexes.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name
-from txndb.sql.types.core import POINT, UNKNOWN, SqlType, is_user_range, type_by_oid
+from txndb.sql.types.core import POINT, UNKNOWN, XML, SqlType, is_user_range, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
 from txndb.sql.types.ordering import compares
 from txndb.text.deferred_pattern import DeferredPattern
@@ -190,8 +190,9 @@ def check_key_types(c: DdlContext, before: Catalog) -> None:
         for index in table.named_indexes if isinstance(table, TableDesc) else ():
             assert isinstance(table, TableDesc)
             for column in map(table.column_at, index.columns):
-                if column.type_oid == POINT.oid and not index.opclasses:
-                    message = 'data type point has no default operator class for access method "btree"'
+                if column.type_oid in (POINT.oid, XML.oid, XML.array) and not index.opclasses:
+                    type_ = type_by_oid(column.type_oid)
+                    message = f'data type {type_} has no default operator class for access method "btree"'
                     raise sql_error(SqlState.UNDEFINED_OBJECT, message)
                 if _has_collated_ranges(
                     c.catalog, column

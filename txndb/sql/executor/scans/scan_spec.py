@@ -59,7 +59,7 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.types.casts import find_cast
-from txndb.sql.types.core import BOOL, POINT, TEXT, is_user_range, type_by_oid, type_extension
+from txndb.sql.types.core import BOOL, POINT, TEXT, XML, is_user_range, type_by_oid, type_extension
 from txndb.storage.mvcc import ScanReducer, Take
 from txndb.txn.api import Predicate
 from txndb.txn.reads.refilter import AT_GATEWAY
@@ -225,7 +225,8 @@ def _may_be_unknown(expr: Expr) -> bool:
     nodes = (expr, *expr.children())
     unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
     return len(nodes) > 1 and any(
-        oid == POINT.oid or type_extension(oid) in ("cube", "hstore", "ltree", "vector") for oid in unproven
+        oid in (POINT.oid, XML.oid, XML.array) or type_extension(oid) in ("cube", "hstore", "ltree", "vector")
+        for oid in unproven
     )
 
 

@@ -10,6 +10,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.copyoptions import CopySetting, copy_options
 from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.walk import nodes_in
 
 
 def copy_table(
@@ -26,6 +27,11 @@ def copy_table(
 ) -> ast.Copy:
     if where is not None and direction == "TO":
         raise sql_error(SqlState.SYNTAX_ERROR, "WHERE clause not allowed with COPY TO", position=where.pos)
+    for node in nodes_in(where):
+        if isinstance(node, ast.Param):
+            raise sql_error(
+                SqlState.UNDEFINED_PARAMETER, f"there is no parameter ${node.index}", position=node.pos
+            )
     early: list[CopySetting] = [("format", "binary", pos)] if binary else []
     if delimiter is not None:
         early.append(("delimiter", delimiter, pos))

@@ -15,6 +15,7 @@ notify = NodeBuilder(ast.Notify, "channel payload")
 set_constraints = NodeBuilder(ast.SetConstraints, "names deferred", names=())
 discard = NodeBuilder(ast.Discard, "target")
 close = NodeBuilder(ast.CloseCursor, "name")
+current_of = NodeBuilder(ast.CurrentOf, "cursor")
 
 
 def discard_target(ctx: ParseContext, pos: int, word: Token) -> str:

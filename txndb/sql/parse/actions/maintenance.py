@@ -1,4 +1,4 @@
-"""Parser actions for EXPLAIN, VACUUM, ANALYZE and INSPECT."""
+"""Parser actions for EXPLAIN, VACUUM, ANALYZE, CLUSTER and INSPECT."""
 
 from __future__ import annotations
 
@@ -50,6 +50,28 @@ def analyze_words(
 ) -> ast.Analyze:
     options = word_list(ctx, pos, verbose) if verbose else []
     return ast.Analyze(tuple(targets or ()), tuple(options), pos=pos)
+
+
+def cluster_table(
+    ctx: ParseContext,
+    pos: int,
+    options: list[ast.UtilityOption] | None,
+    table: ast.Name | None,
+    index: str | None,
+) -> ast.Cluster:
+    for option in options or ():
+        if option.name != "verbose":
+            raise sql_error(
+                SqlState.SYNTAX_ERROR, f'unrecognized CLUSTER option "{option.name}"', position=option.pos
+            )
+        _boolean(option)
+    return ast.Cluster(table, index, pos=pos)
+
+
+def cluster_index_on(
+    ctx: ParseContext, pos: int, options: list[ast.UtilityOption] | None, index: str, table: ast.Name
+) -> ast.Cluster:
+    return cluster_table(ctx, pos, options, table, index)
 
 
 def _boolean(option: ast.UtilityOption) -> bool:

@@ -716,6 +716,18 @@ class Insert(Statement, frozen=True, eq=False):
     row_aliases: tuple[RowAlias, ...] = ()
 
 
+class FilteredInsert(Insert, frozen=True, eq=False):
+    """The INSERT of a COPY FROM that has a WHERE clause."""
+
+    where: Expr | None = None
+
+
+class CurrentOf(Expr, frozen=True, eq=False):
+    """CURRENT OF, as the whole WHERE clause of an UPDATE or DELETE."""
+
+    cursor: str
+
+
 class Update(Statement, frozen=True, eq=False):
     table: Name
     alias: str | None

@@ -365,6 +365,13 @@ class SetPersistence(AlterAction, frozen=True, eq=False):
     persistence: str
 
 
+class Cluster(Statement, frozen=True, eq=False):
+    """CLUSTER, of all tables that have a marked index if `table` is None."""
+
+    table: Name | None
+    index: str | None
+
+
 class ClusterOn(AlterAction, frozen=True, eq=False):
     """CLUSTER ON, or SET WITHOUT CLUSTER if `index` is None."""
 

@@ -33,6 +33,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import NO_KEYS, Keys
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
+from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.blocks.block_state import BlockState, ReadMode
@@ -72,6 +73,7 @@ class SavepointMark(msgspec.Struct, kw_only=True):
     deferred: Mark
     pending_notifies: int
     table_events: int
+    key_changes: int
     written_references: frozenset[int]
     writes_refused: bool
     settings: dict[str, StoredValue]
@@ -102,6 +104,7 @@ class Block:
         "explicit",
         "is_inspected",
         "isolation",
+        "key_changes",
         "locks",
         "open_objects",
         "pending_notifies",
@@ -148,6 +151,9 @@ class Block:
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
         self.open_objects = NONE_OPEN  # The descriptors of large objects.
+        self.key_changes: KeyChanges | None = (
+            None  # This is set by the first cursor that can change its rows.
+        )
         self.deferred = Deferred()
         """Deferred constraints, which are checked before the commit."""
         self.table_events: TransactionEvents = []
@@ -538,6 +544,7 @@ class Block:
             audited=self.audited,
             deferred=self.deferred.mark(),
             pending_notifies=len(self.pending_notifies or ()),
+            key_changes=self.key_changes.write_count if self.key_changes else 0,
             table_events=len(self.table_events),
             written_references=self.catalog_use.written_references,
             writes_refused=self.writes_refused,
@@ -584,6 +591,8 @@ class Block:
         if self.open_objects is not savepoint.open_objects:
             self.open_objects = after_rollback(self.open_objects, savepoint.open_objects)
         self.audited = savepoint.audited
+        if self.key_changes is not None:
+            self.key_changes.undo_after(savepoint.key_changes)
         self.deferred.back_to(savepoint.deferred)
         self.services.statistics.cache.discard(self.table_events, savepoint.table_events)
         self._open_counts.clear()

@@ -322,7 +322,9 @@ class Planner:
             _declare_parameters(bind_context, source, node)
             may_lock_reads = block.explicit and block.locks_reads and not block.read_only
             first_values = None if may_lock_reads else source.plain_values
-            plan = plan_statement(bind_context, node, to_run=to_run, first_values=first_values)
+            plan = plan_statement(
+                bind_context, node, to_run=to_run, for_cursor=source.for_cursor, first_values=first_values
+            )
             if source.folded is not None and len(bind_context.bound_lists) < len(source.folded.row_lists):
                 raise LiteralNeededError
             return plan, frozenset(uses), bind_context

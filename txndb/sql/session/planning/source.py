@@ -83,6 +83,8 @@ class Source(msgspec.Struct, eq=False):
     """For a statement inside a function, the function's variables. The function caches such a plan itself, so the
     node's plan cache is not used.
     """
+    for_cursor: bool = False
+    """Whether this is the query of a cursor. Its `text` or `kinds` must then differ from those of a plain query."""
     is_cacheable: bool = True
     """False if the syntax tree was made for one execution, so that the text does not stand for it."""
     sql: str = ""

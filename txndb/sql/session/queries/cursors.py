@@ -28,11 +28,13 @@ import msgspec
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.sql.executor.key_changes import KeyLog
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.accounts import LastingAccount, PinnedRows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.parse import ast
+from txndb.sql.plan.row_sources import RowKey, StoredKeys
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.blocks.block import Block
 
@@ -73,6 +75,8 @@ class Cursor(msgspec.Struct, eq=False):
     created_us: int = 0
     position: int = 0
     first: int = 1
+    key_log: KeyLog | None = None
+    """This is set if the rows end with hidden keys, for WHERE CURRENT OF."""
     _account: LastingAccount | None = None
     _fixed_bytes: int = CURSOR_BYTES
     _batch_bytes: int = 0
@@ -105,15 +109,16 @@ class Cursor(msgspec.Struct, eq=False):
         return rows
 
     async def _rows_at(self, numbers: range) -> list[Row]:
+        width = len(self.columns)
         if len(numbers) <= 1:
-            return [self.rows[number - self.first] for number in numbers]
+            return [self.rows[number - self.first][:width] for number in numbers]
         first = min(numbers[0], numbers[-1]) - self.first
         rows = PinnedRows(self.new_account())
         try:
             for piece in self.rows.pieces(first=first, end=first + len(numbers)):
                 if rows:
                     await asyncio.sleep(0)
-                rows.add(piece)
+                rows.add(piece if self.key_log is None else [row[:width] for row in piece])
         except BaseException:
             self.broken = True  # It has moved past rows that the client did not get.
             rows.discard()
@@ -130,6 +135,27 @@ class Cursor(msgspec.Struct, eq=False):
 
     async def _move(self, node: ast.FetchCursor) -> range:
         self._drop_passed_rows()
+        left = self._current_row()
+        numbers = await self._move_as_asked(node)
+        if self.key_log and left and left[0] < self.position:
+            self.key_log.forget(self.rows[left[0] - self.first], left[0], may_return=self.scroll)
+        return numbers
+
+    def current_key(self, name: str, table_name: str, keys: StoredKeys) -> RowKey:
+        """Return the present key of a table's row on which the cursor is, or () if that row is gone."""
+        log = self.key_log
+        sources = [source for source in log.sources if keys.items() <= source.keys.items()] if log else []
+        if self.persisted or (log and self.block.key_changes is None):
+            problem = "is held from a previous transaction"
+        elif log is None or len(sources) != 1:
+            problem = f'is not a simply updatable scan of table "{table_name}"'
+        elif not self._current_row():
+            problem = "is not positioned on a row"
+        else:
+            return log.follow(sources[0].key_in(self.rows[self.position - self.first]), self.position)
+        raise sql_error(SqlState.INVALID_CURSOR_STATE, f'cursor "{name}" {problem}')
+
+    async def _move_as_asked(self, node: ast.FetchCursor) -> range:
         count = node.count
         match node.direction:
             case "NEXT":

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TypeVar
 
+from txndb.errors import FeatureNotSupportedError
+from txndb.sql.executor.key_changes import KeyChanges, KeyLog
 from txndb.sql.executor.spill.accounts import LastingAccount
+from txndb.sql.plan.row_sources import RowKey, RowSource, StoredKeys
 from txndb.sql.session.api import Result
 from txndb.sql.session.blocks.block import Block
-from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.session.queries.cursors import Cursor, find
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
 
@@ -51,6 +54,25 @@ class OpenQueries:
         return any(not cursor.persisted for cursor in self.cursors.values()) or any(
             portal.stream is not None and not portal.done for portal in self.portals.values()
         )
+
+    def follow_rows(self, cursor: Cursor, sources: Sequence[RowSource]) -> None:
+        """Prepare a new cursor, whose rows end with the keys of `sources`, for WHERE CURRENT OF."""
+        if sources:
+            cursor.key_log = KeyLog(sources, self._new_account)
+            cursor.block.key_changes = cursor.block.key_changes or KeyChanges(self._key_logs)
+
+    def _key_logs(self) -> Iterator[KeyLog]:
+        for cursor in self.cursors.values():
+            if cursor.key_log and not cursor.persisted and cursor.block.key_changes:
+                yield cursor.key_log
+
+    def current_row_key(self, name: str, table_name: str, keys: StoredKeys) -> RowKey:
+        """Return the key of the row that WHERE CURRENT OF names, or () if there is none."""
+        if name in self.portals:
+            raise FeatureNotSupportedError(
+                "WHERE CURRENT OF is not supported for a portal", hint="Use DECLARE."
+            )
+        return find(self.cursors, name).current_key(name, table_name, keys)
 
     def close_portal(self, name: str) -> None:
         """Close the portal or cursor with this name, if there is one."""

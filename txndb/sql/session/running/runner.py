@@ -355,6 +355,7 @@ def inner_source(node: ast.DeclareCursor | ast.Explain | ast.CreateTableAs, sour
     """Return a `Source` for the statement nested in a utility statement, so that it can be planned by itself."""
     inner = Source(f"INNER {source.text}", node=inner_statement(node), offset=source.offset)
     inner.param_types = source.param_types
+    inner.for_cursor = isinstance(node, ast.DeclareCursor)
     inner.kinds = source.kinds
     inner.variables = source.variables
     inner.client_params = source.client_params

@@ -1,0 +1,104 @@
+"""Binds both sides of WHERE CURRENT OF: a cursor's query returns hidden primary keys, by which DML finds the row.
+
+DECLARE c CURSOR FOR SELECT a FROM t    => SELECT a, id FROM t
+DELETE FROM t WHERE CURRENT OF c        => DELETE FROM t WHERE id = current_of('c', …)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors.sqlstate import SqlState
+from txndb.primitives.datum import Datum
+from txndb.sql.binder.query.inheritance import is_append_rel
+from txndb.sql.binder.query.system_columns import Ctid, ctid_of, key_space
+from txndb.sql.binder.scalar.functions import make_operator
+from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import storage_tables_of, table_of
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Call, Col, Const, Expr, Param
+from txndb.sql.plan.row_sources import RowKey, RowSource, StoredKey, StoredKeys
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REFCURSOR, TEXT, SqlType
+
+
+def _key_of(
+    st: BindContext, table: TableDesc, cols: Sequence[Col]
+) -> tuple[StoredKeys, int, tuple[Expr, ...]]:
+    """Return the first two fields of a scan's `RowSource`, and the expressions of its columns."""
+    catalog = st.catalog.tracking(None)
+    stored = storage_tables_of(catalog, table_of(catalog, table.id)) if is_append_rel(table) else [table]
+    keys = {
+        one.id: StoredKey(key_space(catalog, one).table_id, one.primary.columns, one.primary.id)
+        for one in stored
+    }
+    ctid = ctid_of(catalog, table, cols)
+    if isinstance(ctid.fn, Ctid):
+        return keys, ctid.fn.space.table_id, ctid.args
+    return (
+        keys,
+        0,
+        (Call(RECORD, "row_key", ctid.args, lambda table_id, row: keys[table_id].of(row), volatility="s"),),
+    )
+
+
+def hidden_keys(st: BindContext, query: ast.Query, scope: Scope, width: int) -> list[Expr]:
+    """Return the columns to add after the `width` visible ones of a cursor, and describe them in `st.row_sources`.
+
+    A cursor can change the tables that it locks or, if it locks none, its only table.
+    """
+    hidden: list[Expr] = []
+    for alias, scan in scope.scans.items():
+        is_locked = any(
+            not clause.of or alias in [name.name for name in clause.of] for clause in query.locking
+        )
+        if is_locked or len(scope.tables) == 1:
+            keys, unique_in_id, columns = _key_of(st, scan.table, scan.columns)
+            start = width + len(hidden)
+            st.row_sources += (
+                RowSource(keys, unique_in_id, start, start + len(columns), may_repeat=len(scope.tables) > 1),
+            )
+            hidden += columns
+    return hidden
+
+
+def _cursor_name(st: BindContext, node: ast.CurrentOf) -> Expr:
+    slot = st.variables.slots.get((node.cursor,)) if st.variables is not None else None
+    if slot is not None and st.param_types[slot] == REFCURSOR:
+        return Param(REFCURSOR, slot)
+    return Const(TEXT, node.cursor)
+
+
+def current_row_conditions(
+    st: BindContext, node: ast.CurrentOf, table: TableDesc, cols: Sequence[Col]
+) -> tuple[Expr, ...]:
+    """Return the conditions that only the cursor's row meets. They need no privilege on the key's columns."""
+    if st.resolver is not None:
+        raise FeatureNotSupportedError("WHERE CURRENT OF is not supported in BEGIN ATOMIC", position=node.pos)
+    st.needs_own_transaction = True
+    keys, unique_in_id, columns = _key_of(st, table, cols)
+
+    def key_part(env: EvalContext, cursor: str | None, _table_id: int, part: int) -> Datum:
+        if cursor is None:
+            raise sql_error(SqlState.UNDEFINED_OBJECT, f'cursor variable "{node.cursor}" is null')
+        assert env.current_row_key is not None
+        key = env.current_row_key(cursor, table.name, keys)
+        if not unique_in_id:
+            return key
+        return key[part] if key and key[0] == unique_in_id else None
+
+    def current(type_: SqlType, part: int) -> Expr:
+        args = _cursor_name(st, node), Const(OID, table.id), Const(INT4, part)
+        return Call(type_, "current_of", args, key_part, strict=False, volatility="s", needs="session")
+
+    if not unique_in_id:
+        return (Call(BOOL, "is_same_row", (*columns, current(RECORD, 0)), _is_same, volatility="s"),)
+    return tuple(
+        make_operator(st, "=", column, current(column.type, part)) for part, column in enumerate(columns, 1)
+    )
+
+
+def _is_same(key: RowKey, other: RowKey) -> bool:
+    return repr(key) == repr(other)  # A NaN does not equal itself.

@@ -1,0 +1,131 @@
+"""Follows the rows of open cursors through their transaction's writes, for WHERE CURRENT OF.
+
+A cursor knows a row by the primary key that it had at DECLARE. The transaction may since have changed that key, or have
+deleted the row and given its key to another. So each cursor keeps a log of those two kinds of change to its tables.
+A log that grows too large is given up, which fails only a later WHERE CURRENT OF, and never the write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from txndb.errors import LimitError, TxndbError
+from txndb.errors.sqlstate import SqlState
+from txndb.sql.executor.spill.accounts import LastingAccount
+from txndb.sql.executor.table import Row
+from txndb.sql.plan.row_sources import RowKey, RowSource
+
+CHANGES_MAX: Final = 100_000
+_CHANGE_BYTES: Final = 512
+
+
+class _Change(NamedTuple):
+    write: int
+    """The number of the write. The rows of one write change at the same moment."""
+    old: str
+    """The `repr` of the key, which unlike the key is always hashable and equal to itself."""
+    new: RowKey
+    """This is empty if the row was deleted."""
+
+
+class KeyLog:
+    """The changes to the keys of one cursor's tables."""
+
+    def __init__(self, sources: Sequence[RowSource], new_account: Callable[[], LastingAccount]) -> None:
+        self.sources = sources
+        self._new_account = new_account
+        self._account: LastingAccount | None = None
+        self._by_key: dict[str, list[_Change]] = {}
+        self._in_order: dict[tuple[int, str], _Change] = {}
+        self._bytes = 0
+        self._is_given_up = False
+        self._forgotten_until = 0
+        """The last position of the cursor for which changes were dropped."""
+
+    def note(self, write: int, table_id: int, old: Sequence[Row], new: Sequence[Row]) -> None:
+        key = next((source.keys[table_id] for source in self.sources if table_id in source.keys), None)
+        if key is None or self._is_given_up:
+            return
+        for at, row in enumerate(old):
+            change = _Change(write, repr(key.of(row)), key.of(new[at]) if new else ())
+            if change.old != repr(change.new):
+                self._by_key.setdefault(change.old, []).append(change)
+                self._in_order[write, change.old] = change
+                self._bytes += _size_bytes(change)
+        if self._bytes and not self._fits():
+            self._is_given_up = True
+            self._by_key.clear()
+            self._in_order.clear()
+            self._account = None
+
+    def _fits(self) -> bool:
+        self._account = self._account or self._new_account()
+        try:
+            self._account.pin_total(self._bytes)
+        except TxndbError as error:
+            if error.code != SqlState.OUT_OF_MEMORY:
+                raise
+            return False
+        return len(self._in_order) <= CHANGES_MAX
+
+    def _changes_of(self, key: RowKey) -> list[_Change]:
+        changes = []
+        write = 0
+        while change := next((one for one in self._by_key.get(repr(key), ()) if one.write > write), None):
+            changes.append(change)
+            write, _, key = change
+        return changes
+
+    def follow(self, key: RowKey, position: int) -> RowKey:
+        """Return the present key of the row that had this one at DECLARE, or () if it was deleted."""
+        if self._is_given_up or position <= self._forgotten_until:
+            raise LimitError(
+                "too many rows were deleted or given new keys while the cursor was open",
+                hint="Name the row by its primary key.",
+            )
+        changes = self._changes_of(key)
+        return changes[-1].new if changes else key
+
+    def forget(self, row: Row, position: int, *, may_return: bool) -> None:
+        """Drop the changes of a row that the cursor has passed. If it may return, they stay while the log is small."""
+        if (
+            len(self._in_order) > (CHANGES_MAX // 10 if may_return else 0)
+            and position > self._forgotten_until
+        ):
+            self._forgotten_until = position
+            for source in self.sources:
+                for change in () if source.may_repeat else self._changes_of(source.key_in(row)):
+                    self._remove(change)
+
+    def undo_after(self, write: int) -> None:
+        while self._in_order and (last := next(reversed(self._in_order.values()))).write > write:
+            self._remove(last)
+
+    def _remove(self, change: _Change) -> None:
+        del self._in_order[change.write, change.old]
+        self._bytes -= _size_bytes(change)
+        self._by_key[change.old].remove(change)
+        if not self._by_key[change.old]:
+            del self._by_key[change.old]
+
+
+def _size_bytes(change: _Change) -> int:
+    return _CHANGE_BYTES + len(change.old) + len(repr(change.new))
+
+
+class KeyChanges:
+    """Numbers the updates and deletions of a transaction, and passes them to the logs of its open cursors."""
+
+    def __init__(self, open_logs: Callable[[], Iterable[KeyLog]]) -> None:
+        self._open_logs = open_logs
+        self.write_count = 0
+
+    def note(self, table_id: int, old: Sequence[Row], new: Sequence[Row]) -> None:
+        self.write_count += 1
+        for log in self._open_logs():
+            log.note(self.write_count, table_id, old, new)
+
+    def undo_after(self, write: int) -> None:
+        for log in self._open_logs():
+            log.undo_after(write)
