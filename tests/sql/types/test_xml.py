@@ -78,3 +78,8 @@ def test_nesting_of_a_path_is_limited():
         assert (await error_of(session, f"SELECT xpath('({path})', '<a/>')")).code == "54001"
 
     run_async(run())
+
+
+def test_long_document_may_have_tags_that_span_several_pieces():
+    document = f'<a>{"x" * 2 * xmltext.MARKUP_BYTES_MAX}<b c="{"x" * 400_000}"/></a>'
+    assert xmltext.is_well_formed(document, is_document=True)

@@ -120,13 +120,16 @@ class Reader:
         pieces = (text[at : at + _PIECE_LENGTH] for at in range(start, len(text), _PIECE_LENGTH))
         parser = self._new_parser(text)
         fed_bytes = 0
+        parsed_bytes = 0
         try:
             for piece in chain((before,), pieces, (after,)):
                 data = piece.encode()
                 self.progress.add(len(data) + PART_BYTES * (data.count(b"<") + data.count(b"=")))
                 parser.Parse(data, False)
                 fed_bytes += len(data)
-                if fed_bytes - parser.CurrentByteIndex > MARKUP_BYTES_MAX:
+                # Expat has no position while it defers a piece, which an older Python cannot prevent.
+                parsed_bytes = max(parsed_bytes, parser.CurrentByteIndex)
+                if fed_bytes - parsed_bytes > MARKUP_BYTES_MAX:
                     raise _too_large(f"a tag or comment of more than {MARKUP_BYTES_MAX} bytes")
             parser.Parse(b"", True)
         except expat.ExpatError as error:
