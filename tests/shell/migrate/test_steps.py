@@ -27,6 +27,31 @@ TABLES = """CREATE TABLE orders (id serial PRIMARY KEY, total numeric, at timest
     INSERT INTO visits VALUES ('a'), ('a'), (NULL);
     ALTER TABLE orders ADD CONSTRAINT not_three CHECK (total <> 3) NOT VALID;
     COMMENT ON CONSTRAINT not_three ON orders IS 'An old row violates this.'"""
+REPORTS = (
+    """The schema and the rows of 3 tables will be copied.
+This will not carry over:
+  - CREATE RULE keep_orders AS ON DELETE TO public.orders DO INSTEAD NOTHING
+    CREATE RULE is not supported yet
+  - the rows of public.cache, which is unlogged
+  - the database's setting of work_mem
+These tables have no replica identity, so publishing them would make their UPDATEs and DELETEs fail.
+They will have REPLICA IDENTITY FULL on the source while they are published:
+  - public.visits
+""",
+    """Copied the schema.
+With txndb.compatibility = postgres18, the target has …
+To set it, repeat this command with --compatibility postgres18.
+Copied 3 tables.
+The target has caught up.
+""",
+    """The target has caught up.
+The checksums of 3 tables with … rows are equal.
+Copied 2 sequences.
+The source now follows the target. Swap the two URLs to watch, use or abandon this way back.
+The cutover is complete. Start the application on the target.
+""",
+)
+"""What the guide's check, copy and cutover print."""
 
 pytestmark = pytest.mark.process
 
@@ -47,27 +72,26 @@ def test_migration_guide_commands_move_a_database_to_txndb_and_back(servers, tmp
         CREATE MATERIALIZED VIEW revenue AS SELECT sum(total) FROM orders;
         CREATE RULE keep_orders AS ON DELETE TO orders DO INSTEAD NOTHING""",
     )
-    _, *blocks = re.findall(r"^```(sh|text)\n(.*?)^```", GUIDE.read_text("utf-8"), re.MULTILINE | re.DOTALL)
+    _, *blocks = re.findall(r"^```sh\n(.*?)^```", GUIDE.read_text("utf-8"), re.MULTILINE | re.DOTALL)
     environment = os.environ | {"OLD": servers[0], "NEW": servers[1]}
     in_use, idle = old, new
     order_count = 20
     output = ""
-    for language, block in blocks:
-        if language == "text":
-            assert re.search(".*".join(map(re.escape, block.split("…"))), output), output
-            continue
+    for block in blocks:
         sql(in_use, "INSERT INTO orders (total) VALUES (1); UPDATE visits SET page = page || '!'")
         order_count += 1
         done = subprocess.run(
             ["bash", "-ec", block], cwd=tmp_path, env=environment, capture_output=True, text=True
         )
         assert done.returncode == 0, block + done.stdout + done.stderr
-        output = done.stdout
+        output += done.stdout
         if "--cutover" in block:
             in_use, idle = idle, in_use
             assert sql(in_use, "SELECT count(*), sum(total) = (TABLE revenue) FROM orders") == [
                 (order_count, True)
             ]
+    for report in REPORTS:
+        assert re.search(".*".join(map(re.escape, report.split("…"))), output), output
     assert sql(old, LEFTOVERS) == sql(new, LEFTOVERS) == []
 
 
