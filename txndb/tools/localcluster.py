@@ -69,6 +69,7 @@ class LocalNode:
         self.number = number
         self.directory = directory
         self.log_path = directory / "node.log"
+        self._stopping: subprocess.Popen[bytes] | None = None
         self.process: subprocess.Popen[bytes] | None = None
         self.ready: ReadyInfo | None = None
         self.keyring = keyring
@@ -163,6 +164,12 @@ class LocalNode:
         """Kill the node with SIGKILL, so that it neither flushes nor notifies its peers."""
         self._end(graceful=False)
 
+    def begin_stopping(self) -> None:
+        """Send SIGTERM only once. A second one would end the process before it has released its leases."""
+        if self._stopping is not self.process:
+            self._stopping = self.process
+            self.send_signal(signal.SIGTERM)
+
     def stop(self) -> int:
         """Stop the node with SIGTERM, or SIGKILL if it ignores that, and return the exit code."""
         return self._end(graceful=True)
@@ -176,7 +183,7 @@ class LocalNode:
         if process is None:
             return 0
         if graceful and process.poll() is None:
-            process.terminate()
+            self.begin_stopping()
             try:
                 process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
@@ -299,7 +306,7 @@ class LocalCluster:
     def close(self) -> None:
         """Stop all nodes, at the same time."""
         for node in self.nodes:
-            node.send_signal(signal.SIGTERM)
+            node.begin_stopping()
         for node in self.nodes:
             node.stop()
 
