@@ -49,11 +49,6 @@ async def run_ddl_statement(
         prepared, params = await bind_arguments(session, node.query, block)
         node = replace(node, query=prepared_query(session, prepared))
         source = replace(source, param_types=prepared.param_types, variables=None)
-    if isinstance(node, ast.CreateTable | ast.CreateTableAs):
-        session.temporary.on_commit.pop(node.name.name, None)
-        if node.persistence == "TEMPORARY" and node.on_commit in ("DROP", "DELETE ROWS"):
-            session.temporary.on_commit[node.name.name] = node.on_commit
-            session.transactions.before_commit = session.temporary.before_commit
     if isinstance(node, ast.Reindex) and node.is_for_many_tables and not node.table_id:
         return await _reindex_each_table(session, node, source)
     if block is not None:
@@ -199,6 +194,10 @@ async def ddl_in(
             catalog = catalog.rebased(outcome.before, catalog_use.catalog)
         session.services.disk_reserve.check(c, node, catalog_use.catalog, catalog)
         _count_definitions(session, block, catalog)
+        if isinstance(node, ast.CreateTable | ast.CreateTableAs) and c.info.temporary:
+            session.temporary.note_creation(node, outcome.before, catalog.tracking(None))
+            if session.temporary.on_commit:
+                session.transactions.before_commit = session.temporary.before_commit
         catalog_use.set_catalog(catalog, has_settled=True)
     if outcome.catalog is not None or c.has_changed_large_objects:
         block.audited += (audit_line(session.context, source.text),)

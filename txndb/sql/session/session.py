@@ -123,7 +123,7 @@ class Session:
         """Notices that are waiting to be sent to the client. The connection removes them as it sends them."""
         self.holdings = context.holdings
         """The memory that the session and its connection may keep between statements."""
-        self.temporary = TemporaryTables(context.info, context.holdings, self.run_text)
+        self.temporary = TemporaryTables(context.info, context.env, context.holdings, self.run_text)
         self.transactions.after_ddl = self.temporary.after_ddl
         context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows

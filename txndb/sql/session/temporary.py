@@ -16,13 +16,15 @@ from typing import Final, Literal
 from txndb.errors import best_effort
 from txndb.memory.budget import MemoryKind
 from txndb.memory.holdings import Charge, Holdings
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.catalog.temporary import PREFIX
 from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.parse import ast
 from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.shared.services import SqlServices, is_process_of
+from txndb.sql.types.context import EvalContext
 
 OnCommit = Literal["DROP", "DELETE ROWS"]
 RunIn = Callable[[str, Block | None], Awaitable[object]]
@@ -32,11 +34,12 @@ RunIn = Callable[[str, Block | None], Awaitable[object]]
 class TemporaryTables:
     """The temporary tables of one session."""
 
-    def __init__(self, info: SessionInfo, holdings: Holdings, run: RunIn) -> None:
+    def __init__(self, info: SessionInfo, env: EvalContext, holdings: Holdings, run: RunIn) -> None:
         self._info = info
+        self._env = env
         self._run = run
-        self.on_commit: dict[str, OnCommit] = {}
-        """The ON COMMIT action of each table, by name."""
+        self.on_commit: dict[int, OnCommit] = {}
+        """The ON COMMIT action of each table, by id."""
         self._holdings = holdings
         self._charges: dict[int, Charge] = {}
         """The memory of each temporary object's descriptor, by id."""
@@ -63,11 +66,27 @@ class TemporaryTables:
                 self._charges[now.id] = self._holdings.charge(MemoryKind.DEFINITIONS, size, may_refuse=False)
             elif was is not None:
                 self._charges.pop(was.id, None)
-        self.on_commit = {
-            name: action
-            for name, action in self.on_commit.items()
-            if catalog.relation(self._info.database_id, name, schema.id) is not None
-        }
+        self.on_commit = {table.id: self.on_commit[table.id] for table in self._tables_with_actions(catalog)}
+
+    def note_creation(
+        self, node: ast.CreateTable | ast.CreateTableAs, before: Catalog, after: Catalog
+    ) -> None:
+        """Record the ON COMMIT action of a temporary table, if the statement has indeed created one."""
+        schema = after.schema(self._info.temporary, self._info.database_id)
+        table = schema and after.relation(self._info.database_id, node.name.name, schema.id)
+        if table is not None and table.id not in before.descriptors:
+            self.on_commit.pop(table.id, None)
+            if node.on_commit in ("DROP", "DELETE ROWS"):
+                self.on_commit[table.id] = node.on_commit
+
+    def _tables_with_actions(self, catalog: Catalog) -> list[TableDesc]:
+        """Leave out the tables that were dropped, or whose creation was rolled back."""
+        return [
+            table
+            for table in map(catalog.by_id, self.on_commit)
+            if isinstance(table, TableDesc)
+            and catalog.descriptors[table.schema_id].name == self._info.temporary
+        ]
 
     def forget(self) -> None:
         """Stop counting the temporary objects."""
@@ -81,17 +100,33 @@ class TemporaryTables:
             return
         if (block.state.has_only_read or block.read_only) and not block.txn.has_writes:
             return  # The tables are still empty, and a transaction that has yielded could not write (rule K10).
-        for name, action in list(self.on_commit.items()):
-            relation = (block.catalog_use.catalog or catalog).relation(
-                self._info.database_id, name, schema.id
-            )
-            if relation is None or (action == "DROP" and block.read_only):
+        for table in self._tables_with_actions(catalog):
+            catalog = block.catalog_use.catalog or catalog
+            if table.id not in catalog.descriptors:  # It was dropped with its parent.
                 continue
-            table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
-            with self._info.backend.identity.acting_as(catalog, relation.owner_id):
-                await self._run(
-                    f"DROP TABLE {table} CASCADE" if action == "DROP" else f"DELETE FROM ONLY {table}", block
-                )
+            name = f'"{schema.name}"."{table.name.replace(chr(34), chr(34) * 2)}"'
+            with self._info.backend.identity.acting_as(catalog, table.owner_id):
+                if self.on_commit[table.id] == "DELETE ROWS":
+                    await self._delete_rows(
+                        name, block, checks_keys=self._has_lasting_references(catalog, table)
+                    )
+                elif not block.read_only:
+                    await self._run(f"DROP TABLE {name} CASCADE", block)
+
+    def _has_lasting_references(self, catalog: Catalog, table: TableDesc) -> bool:
+        """Whether a table that keeps its rows may have a foreign key to this one."""
+        return table.ancestor_is_referenced or any(
+            child.id not in self.on_commit for child in catalog.referencing(table.id)
+        )
+
+    async def _delete_rows(self, name: str, block: Block, *, checks_keys: bool) -> None:
+        """Empty a table. As in PostgreSQL, this ignores its triggers, unless foreign keys must be checked."""
+        was_replica = self._env.is_replica
+        self._env.is_replica = was_replica or not checks_keys
+        try:
+            await self._run(f"DELETE FROM ONLY {name}", block)
+        finally:
+            self._env.is_replica = was_replica
 
     async def drop(self) -> None:
         """Drop all temporary tables, for DISCARD TEMP or at session end. They remain if the cluster is unreachable."""
