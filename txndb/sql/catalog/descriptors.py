@@ -255,6 +255,8 @@ INDEX_METHODS: Final = {
 }
 """The index access methods and their oids in pg_am."""
 PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
+INDEX_COMMENT: Final = "description"
+"""The recorded option that holds the comment on a constraint's index. Its field `comment` belongs to the constraint."""
 INDEX_DEFINITION: Final = ("reloptions", "indcollation", "indclass")
 """The options that belong to an index's definition, and are therefore copied by LIKE and to partitions."""
 

@@ -9,8 +9,10 @@ from txndb.errors.sqlstate import SqlState
 from txndb.releases.versions import Since
 from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
+    INDEX_COMMENT,
     PUBLIC_SCHEMA_ID,
     Descriptor,
+    IndexDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
@@ -36,6 +38,7 @@ from txndb.sql.ddl.objects.large_objects import (
 from txndb.sql.ddl.objects.subscriptions import find_subscription, rename_subscription
 from txndb.sql.ddl.objects.text_search import SEARCH_KINDS, find_search_object, rename_search_object
 from txndb.sql.ddl.objects.types import find_type_named
+from txndb.sql.ddl.options import record
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.placement.tablespaces import rename_tablespace
 from txndb.sql.ddl.publications.statements import own_publication, rename_publication
@@ -228,7 +231,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
         case ObjectKind.INDEX:
             if (index := c.index(node.name)) is None:
                 raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.name}" does not exist')
-            c.apply([index[0].with_index(replace(index[1], comment=text))])
+            c.apply([index[0].with_index(_comment_index(c, index[1], text))])
         case ObjectKind.SCHEMA if node.name.name == "public" and c.kv.version_in_use >= Since.PUBLIC_COMMENTS:
             find_owned(c, node.kind, node.name)
             c.apply([replace(c.database, public_comment=text)])
@@ -239,6 +242,12 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
                 c.acl_checker.must_be_superuser("comment on the schema that all databases share")
             c.apply([replace(found, comment=text)])
     return "COMMENT"
+
+
+def _comment_index(c: DdlContext, index: IndexDesc, text: str) -> IndexDesc:
+    if index.constraint and c.kv.version_in_use >= Since.RECORDED_OPTIONS:
+        return record(c, index, **{INDEX_COMMENT: text or None})
+    return replace(index, comment=text)
 
 
 def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:

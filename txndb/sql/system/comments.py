@@ -8,6 +8,7 @@ from typing import Any
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.dependencies import PARTS
 from txndb.sql.catalog.descriptors import (
+    INDEX_COMMENT,
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     IndexDesc,
@@ -19,6 +20,7 @@ from txndb.sql.catalog.descriptors import (
     TablespaceDesc,
     TypeDesc,
     ViewDesc,
+    recorded,
 )
 from txndb.sql.catalog.large_objects import has_large_object_comments
 from txndb.sql.catalog.names import by_oid
@@ -61,6 +63,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, st
                 is_constraint = isinstance(part, IndexDesc) and part.constraint
                 oid = part.oid if isinstance(part, IndexDesc) else part.id
                 yield ("pg_constraint" if is_constraint else kind.system_catalog, oid, 0), part.comment
+                if is_constraint:
+                    yield ("pg_class", oid, 0), recorded(part).get(INDEX_COMMENT, "")
 
 
 def _of_public(catalog: Catalog, database_id: int, shared_comment: str) -> str:

@@ -14,6 +14,7 @@ from txndb.sql.binder.scalar.coerce import resolve_type_name
 from txndb.sql.binder.scalar.domains import find_domain
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
+    INDEX_COMMENT,
     INDEX_DEFINITION,
     ROWID,
     CheckDesc,
@@ -46,6 +47,7 @@ from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
 from txndb.sql.ddl.placement.colocation import in_first_tablespace, interleaved
 from txndb.sql.ddl.relations.sequences import LIMITS, with_options
+from txndb.sql.ddl.relations.statistics import copy_statistics
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
@@ -218,6 +220,9 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, oid_of(next(table.ids)), empty=True)
     await join_parents(c, made, node, parents)
+    for like, source in sources:
+        if "STATISTICS" in like.including:
+            await copy_statistics(c, source, made, has_comments="COMMENTS" in like.including)
     return "CREATE TABLE"
 
 
@@ -424,6 +429,20 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     return TableDesc(0, 0, 0, name.name, columns, len(columns), IndexDesc(0, "", (), ()), False)
 
 
+def _sequence_options(c: DdlContext, identity_column: ColumnDesc) -> ast.SequenceOptions:
+    sequence = c.catalog.by_id(identity_column.sequence_id)
+    assert isinstance(sequence, SequenceDesc)
+    highest = LIMITS[identity_column.type_oid]  # The sequence's own type may be wider.
+    return ast.SequenceOptions(
+        increment=sequence.increment,
+        min_value=sequence.min_value and max(sequence.min_value, -highest - 1),
+        max_value=min(sequence.max_value, highest),
+        start=sequence.start,
+        cache=sequence.cache,
+        cycle=sequence.cycle,
+    )
+
+
 def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) -> None:
     """Copy the columns of a LIKE source, with the properties that INCLUDING selects."""
     not_nulls = not_nulls_of(table.c.catalog, source)
@@ -447,7 +466,8 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) 
             generated = draft_of(table.c.catalog, found.generated, source)
             column = replace(column, generated=generated, is_computed_on_read=found.is_computed_on_read)
         elif found.identity and "IDENTITY" in like.including:
-            column = table.with_sequence(replace(column, identity=found.identity))
+            options = _sequence_options(table.c, found)
+            column = table.with_sequence(replace(column, identity=found.identity), options)
         elif found.default is not None and not found.identity and "DEFAULTS" in like.including:
             column = replace(column, default=draft_of(table.c.catalog, found.default, source))
         if "COMMENTS" in like.including:
@@ -457,9 +477,15 @@ def _copy_columns(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) 
 
 def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDesc) -> None:
     """Copy the CHECK constraints and indexes of a LIKE source, if INCLUDING selects them."""
+    has_comments = "COMMENTS" in like.including
     if "CONSTRAINTS" in like.including:
         table.checks += [
-            replace(k, expression=draft_of(table.c.catalog, k.expression, source)) for k in source.checks
+            replace(
+                k,
+                expression=draft_of(table.c.catalog, k.expression, source),
+                comment=k.comment if has_comments else "",
+            )
+            for k in source.checks
         ]
     if "INDEXES" not in like.including:
         return
@@ -475,7 +501,8 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
             stable_id=0,
             parent_id=0,
             valid=True,
-            recorded=copied(index.recorded, *INDEX_DEFINITION),
+            recorded=copied(index.recorded, *INDEX_DEFINITION, *([INDEX_COMMENT] if has_comments else [])),
+            comment=index.comment if has_comments and not index.constraint else "",
             name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),
             columns=tuple(table.copy_position(source, position) for position in index.columns),
             where=table.copy_position(source, index.where) if index.where >= 0 else -1,

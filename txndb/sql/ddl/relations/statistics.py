@@ -13,7 +13,7 @@ from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.generated_names import generated_name
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.expressions.definitions import define_over, row_binder
+from txndb.sql.ddl.expressions.definitions import define_over, draft_of, row_binder
 from txndb.sql.ddl.expressions.virtual_columns import refuse_virtual
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.role_names import find_role
@@ -40,7 +40,7 @@ def _schema(c: DdlContext, table: TableDesc) -> str:
 async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     c.needs("statistics objects", node.pos)
     table = find_table(c.catalog, c.info, replace(node.table, pos=0))
-    name = _default_name(c, table, node) if node.name is None else node.name.name
+    name = _default_name(c, table, node.exprs) if node.name is None else node.name.name
     if node.name is not None and node.name.schema not in (None, _schema(c, table)):
         raise FeatureNotSupportedError(
             "statistics in a different schema from their table are not supported", position=node.pos
@@ -56,8 +56,23 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     return "CREATE STATISTICS"
 
 
-def _default_name(c: DdlContext, table: TableDesc, node: CreateStatistics) -> str:
-    parts = [expr.parts[-1] if isinstance(expr, ast.ColumnRef) else "expr" for expr in node.exprs]
+async def copy_statistics(c: DdlContext, source: TableDesc, table: TableDesc, *, has_comments: bool) -> None:
+    """Give a table the statistics objects of the source of its LIKE clause."""
+    for original in source.statistics:
+        table = c.current(table)
+        row = draft_of(c.catalog, original.expression, source).syntax
+        copy = StatisticsDesc(
+            await c.new_oid(),
+            _default_name(c, table, row.items),
+            define_over(c.statement(), table, row, "statistics expressions"),
+            original.kinds,
+            comment=original.comment if has_comments else "",
+        )
+        c.apply([replace(table, statistics=(*table.statistics, copy))])
+
+
+def _default_name(c: DdlContext, table: TableDesc, exprs: Iterable[ast.Expr]) -> str:
+    parts = [expr.parts[-1] if isinstance(expr, ast.ColumnRef) else "expr" for expr in exprs]
     return generated_name(
         [table.name, *parts], "stat", lambda name: bool(_find(c, [_schema(c, table)], name))
     )
