@@ -480,6 +480,18 @@ def _subscripts(
         yield from zip(reversed(found) if reverse else found)
 
 
+def _vectors_from_zero(implementation: Implementation) -> Generic:
+    """Adapt a function that returns subscripts, which in an `int2vector` or `oidvector` begin at 0."""
+
+    def specialize(types: Types) -> Implementation:
+        fn = implementation(types) if isinstance(implementation, Generic) else implementation
+        if not types[0].is_vector:
+            return fn
+        return lambda vector, *others: fn(with_bounds(vector, (0,)), *others)
+
+    return Generic(specialize)
+
+
 _ARRAY = ANYCOMPATIBLEARRAY
 _ITEM = ANYCOMPATIBLE
 _INTEGERS = array_of(INT4)
@@ -505,18 +517,28 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     _non_strict("array_cat", (_ARRAY, _ARRAY), _ARRAY, concatenate),
     _non_strict("array_append", (_ARRAY, _ITEM), _ARRAY, append),
     _non_strict("array_prepend", (_ITEM, _ARRAY), _ARRAY, prepend),
-    _non_strict("array_position", (_ARRAY, _ITEM, INT4), INT4, _by_equality(_position), optional=1),
-    _non_strict("array_positions", (_ARRAY, _ITEM), _INTEGERS, _by_equality(_positions)),
+    _non_strict(
+        "array_position", (_ARRAY, _ITEM, INT4), INT4, _vectors_from_zero(_by_equality(_position)), optional=1
+    ),
+    _non_strict("array_positions", (_ARRAY, _ITEM), _INTEGERS, _vectors_from_zero(_by_equality(_positions))),
     _non_strict("array_remove", (_ARRAY, _ITEM), _ARRAY, _by_equality(_remove)),
     _non_strict("array_replace", (_ARRAY, _ITEM, _ITEM), _ARRAY, _by_equality(_replace)),
     _non_strict("array_fill", (ANYELEMENT, _INTEGERS, _INTEGERS), ANYARRAY, fill, optional=1),
     Function("trim_array", (ANYARRAY, INT4), ANYARRAY, trim),
     Function("array_length", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: size)),
-    Function("array_lower", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: low)),
     Function(
-        "array_upper", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: low + size - 1)
+        "array_lower",
+        (ANYARRAY, INT4),
+        INT4,
+        _vectors_from_zero(partial(_per_dimension, lambda low, size: low)),
     ),
-    Function("array_dims", (ANYARRAY,), TEXT, _dimensions_text),
+    Function(
+        "array_upper",
+        (ANYARRAY, INT4),
+        INT4,
+        _vectors_from_zero(partial(_per_dimension, lambda low, size: low + size - 1)),
+    ),
+    Function("array_dims", (ANYARRAY,), TEXT, _vectors_from_zero(_dimensions_text)),
     Function("array_ndims", (ANYARRAY,), INT4, lambda value: depth(value) or None),
     Function("cardinality", (ANYARRAY,), INT4, lambda value: len(elements(value))),
     Function("array_to_string", (ANYARRAY, TEXT), TEXT, with_types(_join), needs="session"),

@@ -21,7 +21,7 @@ from txndb.sql.functions import arrays, hstore
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
 from txndb.sql.types import points
-from txndb.sql.types.casts import Coercion
+from txndb.sql.types.casts import Coercion, vector_to_array
 from txndb.sql.types.core import (
     CHAR_INTERNAL,
     FLOAT8,
@@ -32,6 +32,7 @@ from txndb.sql.types.core import (
     POINT,
     TEXT,
     SqlType,
+    array_of,
     element_of,
 )
 from txndb.sql.types.json import access
@@ -143,6 +144,8 @@ def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Ex
         raise _no_subscripts(base.type, inner.pos or node.pos)
     if any(isinstance(place, ast.Slice) for place in places):
         pattern, given = _sliced(binder, places)
+        if base.type.is_vector:
+            base = _call(array_of(element), "vector_to_array", [base], vector_to_array)
         return _call(base.type, "array_slice", [base, *given], arrays.slicer(pattern))
     indexes = [_index(binder, place.index) for place in places if isinstance(place, ast.Subscript)]
     if len(indexes) == 1:
