@@ -265,6 +265,8 @@ def run_files(directory: Path, names: Sequence[str], log: TextIO, version: int) 
         temporary_postgres(version) as postgres,
         tempfile.TemporaryDirectory(prefix="txndb-regress-") as home,
     ):
+        # The setup's own SET would be undone, because txndb creates its tablespace without this setting.
+        execute(postgres, "ALTER ROLE CURRENT_USER SET allow_in_place_tablespaces = on")
         template = Path(home, "template")
         copy = Path(home, "copy")
         with LocalCluster(template, 1, behaving_as(version)) as cluster:

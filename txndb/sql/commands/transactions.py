@@ -46,12 +46,18 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
     session.notice("WARNING", SqlState.NO_ACTIVE_SQL_TRANSACTION, "there is no transaction in progress")
 
 
-def _chain(transactions: Transactions, ended: Block) -> None:
+def _deferrable(transactions: Transactions) -> str | None:
+    return transactions.context.settings.values.get("transaction_deferrable")
+
+
+def _chain(transactions: Transactions, ended: Block, deferrable: str | None) -> None:
     """Begin the next transaction for AND CHAIN, with the same modes as the one that has just ended."""
     age = transactions.take_age(ended.read_only)
     transactions.current = transactions.new_block(
         explicit=True, read_only=ended.read_only, age=age, isolation=ended.isolation
     )
+    if deferrable is not None:
+        transactions.context.settings.set_for("transaction_deferrable", deferrable, local=True)
 
 
 async def commit(
@@ -63,13 +69,14 @@ async def commit(
     transactions = session.transactions
     if not block.state.has_failed:
         await transactions.persist_cursors()
+    deferrable = _deferrable(transactions) if node.chain else None
     transactions.leave(keep_settings=not block.state.has_failed)
     if block.state.has_failed:
         await block.rollback()
     else:
         await transactions.commit_or_keep_age(block)
     if node.chain:
-        _chain(transactions, block)
+        _chain(transactions, block, deferrable)
     return Result("ROLLBACK" if block.state.has_failed else "COMMIT")
 
 
@@ -78,10 +85,11 @@ async def rollback(
 ) -> Result:
     _check_in_block(session, "ROLLBACK", node.chain)
     if block is not None:
+        deferrable = _deferrable(session.transactions)
         session.transactions.leave(keep_settings=False)
         await block.rollback()
         if node.chain:
-            _chain(session.transactions, block)
+            _chain(session.transactions, block, deferrable)
     return Result("ROLLBACK")
 
 

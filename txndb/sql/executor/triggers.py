@@ -127,6 +127,16 @@ class Triggers:
         columns = [column for column in table.columns if not column.hidden]
         self._positions = [column.position for column in columns]
         self._generated = {column.position for column in columns if column.generated is not None}
+        self._blank_fields = (
+            [
+                at
+                for at, column in enumerate(columns)
+                if column.generated and (event == "UPDATE" or column.is_computed_on_read)
+            ]
+            if self._generated
+            else []
+        )
+        """The fields of NEW that a trigger sees as NULL, even if an earlier one has assigned to them."""
         self._constrained = {
             column.position: DeclaredType(column_type(column), column.domain_id)
             for column in columns
@@ -182,6 +192,10 @@ class Triggers:
                 returned = self._routines.fire(firing)
                 if returned is None:
                     return None
+                if self._blank_fields:
+                    returned = self._made(
+                        [None if at in self._blank_fields else value for at, value in enumerate(returned)]
+                    )
                 record = None if new is None else returned
         if new is None or record is None:
             return old

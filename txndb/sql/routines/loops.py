@@ -59,6 +59,7 @@ def _rows(
 
 
 def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Generator[None, None, None]:
+    earlier_name = frame.values[over.slot]
     open_cursor(frame, over)
     cursor = cursor_of(frame, over.slot)
     frame.call_stack.looped.append(cursor)
@@ -69,6 +70,7 @@ def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Ge
     finally:
         frame.call_stack.looped.remove(cursor)
         frame.call_stack.session.queries.cursors.pop(frame.values[over.slot], None)
+        frame.values[over.slot] = earlier_name
 
 
 def _elements(

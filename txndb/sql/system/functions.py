@@ -62,6 +62,7 @@ from txndb.sql.types.core import (
     ANY,
     ANYARRAY,
     ANYELEMENT,
+    BIT,
     BOOL,
     CHAR_INTERNAL,
     INET,
@@ -487,6 +488,8 @@ def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -
     if oid is None:
         return None
     stored = stored_type_name(context, oid) if oid >= USER_TYPES else None
+    if typmod == -1 and oid in (BIT.oid, array_of(BIT).oid):  # Without quotes, the name would mean bit(1).
+        return format_type(oid).replace("bit", '"bit"')
     return stored or type_prefix(context, oid) + format_type(oid, typmod)
 
 

@@ -12,6 +12,7 @@ from txndb.sql.catalog.descriptors import (
     PUBLIC,
     Acl,
     AclItem,
+    DatabaseDesc,
     FunctionDesc,
     SequenceDesc,
     TableDesc,
@@ -108,6 +109,10 @@ def _enabled_roles(view: View) -> Iterator[Row]:
 
 def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
     may = view.info.acl_checker(view.catalog)
+    database = view.catalog.by_id(view.info.database_id)
+    if not only_admin and isinstance(database, DatabaseDesc) and may.acts_for(database.owner_id):
+        owner = role_name(view.catalog, database.owner_id)
+        yield {"grantee": owner, "role_name": "pg_database_owner", "is_grantable": "NO"}
     for role in all_roles(view):
         for one in role.memberships if may.acts_for(role.id) else ():
             if one.admin or not only_admin:

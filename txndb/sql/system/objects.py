@@ -123,7 +123,7 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, D
         "relname": name,
         "relnamespace": schema_id,
         "relowner": ROOT_ROLE_ID,
-        "relfilenode": 0 if kind in "pIc" else oid,
+        "relfilenode": 0 if kind in "pIcv" else oid,
         "reltype": ROW_TYPES + 2 * oid if kind in "rpmvc" and oid >= FIRST_USER_ID else 0,
         "reltuples": -1.0,
         "relpersistence": "p",
@@ -204,7 +204,6 @@ def _other_classes(view: View) -> Iterator[Row]:
         yield {
             **_stored_class(found.id, found.name, found.schema_id, "v"),
             **_owned(view, found),
-            "relfilenode": 0,
             "relpersistence": "t" if view.catalog.is_temporary(found) else "p",
             "relnatts": len(found.columns),
             "relhasrules": True,

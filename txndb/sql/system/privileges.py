@@ -161,8 +161,12 @@ def _column_lists(
     chosen = [one for one in columns if not one.hidden and column in (None, one.name, one.position + 1)]
     if not chosen and isinstance(column, str):
         require_column(context, CatalogNames(context).oid_of("regclass", str(given)), column)
-    if columns and not chosen and isinstance(column, int):
-        return None
+    if not chosen and isinstance(column, int):
+        oid = CatalogNames(context).oid_of("regclass", str(given))
+        if columns or (
+            column >= 0 and (oid, column) not in rows_by(context, "pg_attribute", "attrelid", "attnum")
+        ):
+            return None
     return [item for one in chosen for item in one.acl]
 
 

@@ -141,12 +141,15 @@ def pg_settings(view: View) -> Iterator[Row]:
 
 def pg_prepared_statements(view: View) -> Iterator[Row]:
     """List the session's prepared statements. Generic and custom plans are not counted."""
-    for name, text, time_us, types, by_statement in view.info.prepared() if view.info.prepared else ():
+    for name, text, time_us, types, results, by_statement in (
+        view.info.prepared() if view.info.prepared else ()
+    ):
         yield {
             "name": name,
             "statement": text,
             "prepare_time": time_us,
             "parameter_types": types,
+            "result_types": results,
             "from_sql": by_statement,
             "generic_plans": 0,
             "custom_plans": 0,

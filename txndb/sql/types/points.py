@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import SqlError, sql_error
@@ -53,8 +54,8 @@ def _parse(text: str, ctx: EvalContext) -> bytes:
     invalid_syntax("point", text)
 
 
-def _format(point: bytes) -> str:
-    return f"({','.join(map(format_float, coordinates(point)))})"
+def format_point(point: bytes, show: Callable[[float], str] = format_float) -> str:
+    return f"({','.join(map(show, coordinates(point)))})"
 
 
 def _decode(data: bytes) -> bytes:
@@ -63,4 +64,4 @@ def _decode(data: bytes) -> bytes:
     return bytes(data)
 
 
-VALUES: Final = Representation(ValueKind.BYTES, _LAYOUT.size, _parse, _format, bytes, _decode)
+VALUES: Final = Representation(ValueKind.BYTES, _LAYOUT.size, _parse, format_point, bytes, _decode)

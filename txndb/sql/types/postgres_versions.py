@@ -82,6 +82,8 @@ class PostgresVersion(msgspec.Struct, frozen=True):
     """A column of a partition or inheritance child may be generated only if its parent's is."""
     partitions_share_identity: bool = False
     """A new partition shares its parent's identity columns, and cannot have its own."""
+    validates_attached_keys: bool = False
+    """A partition's NOT VALID foreign key is validated to match its parent's, instead of being duplicated."""
     has_built_in_templates: bool = False
     """`pg_database` lists `template0` and `template1`, and an empty template is copied like any other."""
     createrole_needs_admin: bool = False

@@ -30,6 +30,7 @@ from txndb.sql.types.core import (
     INTERVAL,
     MULTIRANGES,
     OID,
+    POINT,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
@@ -59,6 +60,7 @@ from txndb.sql.types.nested.range_bounds import bound_of
 from txndb.sql.types.nested.ranges import format_range, parse_range
 from txndb.sql.types.nested.records import Record, class_of, field_types, split_record
 from txndb.sql.types.numeric.floats import format_float
+from txndb.sql.types.points import format_point
 from txndb.sql.types.representations import (
     Formatter,
     Parser,
@@ -219,6 +221,8 @@ def _styled(oid: int, ctx: EvalContext) -> Formatter | None:
     styles = ctx.styles
     if oid in (FLOAT4.oid, FLOAT8.oid) and styles.float_digits < 1:
         return _rounded_formatter((6 if oid == FLOAT4.oid else 15) + styles.float_digits)
+    if oid == POINT.oid and styles.float_digits < 1:
+        return partial(format_point, show=_rounded_formatter(15 + styles.float_digits))
     if oid == DATE.oid and styles.date != "ISO":
         return partial(datestyles.format_date, styles)
     if oid in (TIMESTAMP.oid, TIMESTAMPTZ.oid) and styles.date != "ISO":

@@ -174,6 +174,8 @@ class CopyFrom:
         each batch. A row may reference a later one, and AFTER triggers must see all rows.
         """
         self.count = 0
+        self._is_into_view = any(trigger.timing == "INSTEAD" for trigger in table.triggers)
+        """All rows then count, whatever the trigger returns."""
         self.skipper: RowSkipper | None = None
         self._unflushed_bytes = 0
         self.loader: BulkLoader | None = None
@@ -264,7 +266,7 @@ class CopyFrom:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
                 error.context = (batch.context_of if unique else batch.context_with_text)(indexes[error.row])
             raise
-        self.count += inserted_count
+        self.count += len(given) if self._is_into_view else inserted_count
         batch.clear(taken_count)
         self._unflushed_bytes = 0
         if self.x.changed is not None and not self.checks_at_end:

@@ -134,8 +134,8 @@ class PreparedStatements:
         """Return the statement that EXECUTE refers to by `name`."""
         return self.by_statement.get(name) or self.by_message.get(name)
 
-    def rows(self) -> Iterator[tuple[str, str, int, list[int], bool]]:
-        """Yield (name, text, time, parameter types, whether PREPARE created it) for each named statement."""
+    def rows(self) -> Iterator[tuple[str, str, int, list[int], list[int] | None, bool]]:
+        """Yield (name, text, time, parameter and result types, whether PREPARE created it) for each named statement."""
         for statements, from_sql in ((self.by_statement, True), (self.by_message, False)):
             for prepared in statements.values():
                 if prepared.name:
@@ -144,6 +144,9 @@ class PreparedStatements:
                         prepared.text,
                         prepared.created_us,
                         prepared.declared_oids,
+                        None
+                        if prepared.columns is None
+                        else [column.type_oid for column in prepared.columns],
                         from_sql,
                     )
 

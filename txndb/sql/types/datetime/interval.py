@@ -377,7 +377,7 @@ def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
             micros = truncated(micros, HOUR_US if smallest == "hour" else MINUTE_US)
     if precision < 6:
         micros = calendar.round_timestamp(micros, precision)
-    return Interval(months, days, micros)
+    return make(months, days, micros)
 
 
 def format_interval(value: Interval) -> str:

@@ -19,6 +19,7 @@ from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
 from txndb.sql.large_values import text_cache
 from txndb.sql.types.core import SqlType
+from txndb.sql.types.datetime.calendar import DATE_END
 from txndb.sql.types.nested.fields import read_field
 from txndb.sql.types.nested.range_bounds import MARK, KeyedBound, bound_of, read_bound, value_of
 from txndb.sql.types.whitespace import as_keyword
@@ -27,7 +28,7 @@ EMPTY: Final = "empty"
 _DISCRETE: Final = {
     3904: (-(2**31), 2**31 - 1, "integer out of range"),
     3926: (-(2**63), 2**63 - 1, "bigint out of range"),
-    3912: (-(2**31) + 1, 2**31 - 2, "date out of range"),
+    3912: (-(2**31) + 1, DATE_END - 1, "date out of range"),
 }
 """The discrete range types, with their least and greatest values and the error message for exceeding them."""
 _NEEDS_QUOTES: Final = re.compile(r'[\s"\\(),\[\]]')

@@ -130,7 +130,8 @@ async def _clone_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc
         found += [
             one
             for one in child.foreign_keys
-            if replace(one, id=key.id, name=key.name, comment="", valid=one.valid and key.valid) == wanted
+            if replace(one, id=key.id, name=key.name, comment="", valid=key.valid) == wanted
+            and (one.valid or not key.valid or c.info.postgres.validates_attached_keys)
         ]
         if found:
             valid = key.enforced and (key.valid or found[0].valid)

@@ -128,13 +128,21 @@ async def clone_indexes(
     for whole in parent.named_indexes:
         child = c.current(child)
         if (whole.valid or new) and _part_of(child, whole) is None:
-            free = (one for one in child.named_indexes if one.valid and not one.parent_id)
+            free = (
+                one
+                for one in child.named_indexes
+                if one.valid and not one.parent_id and _key_options(one) == _key_options(whole)
+            )
             found = next((one for one in free if _can_attach(c, child, one, parent, whole)), None)
             part = found or replace(
                 await _make_child_index(c, child, parent, whole),
                 recorded=copied(whole.recorded, *INDEX_DEFINITION),
             )
             c.apply([c.current(child).with_index(replace(part, parent_id=whole.stable_id))])
+
+
+def _key_options(index: IndexDesc) -> dict[str, Any]:
+    return recorded(index, "indcollation", "indclass")
 
 
 def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
