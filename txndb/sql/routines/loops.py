@@ -71,6 +71,7 @@ def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Ge
         frame.call_stack.looped.remove(cursor)
         frame.call_stack.session.queries.cursors.pop(frame.values[over.slot], None)
         frame.values[over.slot] = earlier_name
+        frame.open_cursor_slots -= {over.slot}
 
 
 def _elements(
