@@ -33,10 +33,11 @@ RECONNECT = Statement("\\connect")
 
 
 def scheduled_files(directory: Path) -> list[str]:
-    """Return the names of the files to run, in the order of PostgreSQL's schedule, and then those of PL/pgSQL."""
+    """Return the names of the files in PostgreSQL's schedule, then the unscheduled ones, then those of PL/pgSQL."""
     groups = re.findall(r"^test: (.*)", (directory / "parallel_schedule").read_text("utf-8"), re.MULTILINE)
-    plpgsql = sorted(path.stem for path in (directory / PLPGSQL_DIRECTORY).glob("sql/*.sql"))
-    return [name for group in groups for name in group.split() if name != SETUP] + plpgsql
+    paths = [*sorted(directory.glob("sql/*.sql")), *sorted((directory / PLPGSQL_DIRECTORY).glob("sql/*.sql"))]
+    names = dict.fromkeys([*" ".join(groups).split(), *(path.stem for path in paths)])
+    return [name for name in names if name != SETUP]
 
 
 def may_connect(text: str) -> bool:
