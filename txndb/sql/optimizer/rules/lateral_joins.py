@@ -14,7 +14,7 @@ from txndb.sql.optimizer.decorrelate import Correlation, can_fail
 from txndb.sql.optimizer.properties import has_own_order, ids_of, matches_once
 from txndb.sql.optimizer.rules.push_filters import push_filters
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, is_volatile
+from txndb.sql.plan.expr import Case, Coalesce, Col, Const, Expr, is_volatile
 from txndb.sql.plan.logical import ApplyKind, JoinKind
 
 JOINS_MAX: Final = 20
@@ -42,6 +42,8 @@ def _as_join(node: lo.Apply) -> lo.Logical | None:
     projection = lo.as_projection(node.subplan)
     if isinstance(projection.input, lo.Aggregation) and not projection.input.keys:
         return _as_grouped_join(node, projection, projection.input)
+    if node.kind != ApplyKind.SCALAR and (joined := _as_join_below_projection(node, projection)):
+        return joined
     decorrelated = Correlation(node).for_join(projection)
     if decorrelated is None or (node.kind == ApplyKind.SCALAR and not matches_once(*decorrelated)):
         return None
@@ -51,6 +53,40 @@ def _as_join(node: lo.Apply) -> lo.Logical | None:
         node.columns,
         {node.columns[-1].id: projection.columns[0]} if node.kind == ApplyKind.SCALAR else None,
     )
+
+
+def _as_join_below_projection(node: lo.Apply, projection: lo.Project) -> lo.Logical | None:
+    """Turn a LATERAL subquery whose results read the outer row into a join, and compute those results above it.
+
+    Each result is guarded by one of the join's equalities. It is therefore NULL for an unmatched row, and cannot fail
+    for rows that do not match, wherever later rules move it.
+    """
+    correlation = Correlation(node)
+    if lo.is_volatile_plan(projection):
+        return None
+    while isinstance(below := projection.input, lo.Project) and not any(
+        expr.children() for expr in projection.exprs
+    ):
+        exprs = tuple(substitute(expr, below.definitions()) for expr in projection.exprs)
+        projection = lo.Project(projection.columns, below.input, exprs)
+    if not any(map(correlation.is_correlated, projection.exprs)):
+        return None
+    if (decorrelated := correlation.for_join(projection.input)) is None:
+        return None
+    rows, conditions = decorrelated
+    guard = next(
+        (one for one in conditions if (pair := join_pair(one, ids_of(rows))) and as_column(pair[1])), None
+    )
+    if guard is None:
+        return None
+    computed = {
+        column.id: expr
+        if isinstance(expr, Col)
+        else Case(expr.type, ((guard, correlation.over_input(expr)),), Const(expr.type, None))
+        for column, expr in zip(projection.columns, projection.exprs, strict=True)
+    }
+    kind = JoinKind.INNER if node.kind == ApplyKind.LATERAL else JoinKind.LEFT
+    return lo.project(_join(node, kind, rows, conditions), node.columns, computed)
 
 
 def _join(node: lo.Apply, kind: JoinKind, right: lo.Logical, conditions: list[Expr]) -> lo.Join:
