@@ -47,7 +47,8 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
 
 
 def _deferrable(transactions: Transactions) -> str | None:
-    return transactions.context.settings.values.get("transaction_deferrable")
+    settings = transactions.context.settings
+    return settings.get("transaction_deferrable") if "transaction_deferrable" in settings.values else None
 
 
 def _chain(transactions: Transactions, ended: Block, deferrable: str | None) -> None:
