@@ -75,7 +75,12 @@ def _as_join_below_projection(node: lo.Apply, projection: lo.Project) -> lo.Logi
         return None
     rows, conditions = decorrelated
     guard = next(
-        (one for one in conditions if (pair := join_pair(one, ids_of(rows))) and as_column(pair[1])), None
+        (
+            condition
+            for condition in conditions
+            if (pair := join_pair(condition, ids_of(rows))) and as_column(pair[1])
+        ),
+        None,
     )
     if guard is None:
         return None
