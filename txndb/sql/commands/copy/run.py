@@ -266,7 +266,7 @@ class CopyFrom:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
                 error.context = (batch.context_of if unique else batch.context_with_text)(indexes[error.row])
             raise
-        self.count += len(given) if self._is_into_view else inserted_count
+        self.count += len(rows) if self._is_into_view else inserted_count
         batch.clear(taken_count)
         self._unflushed_bytes = 0
         if self.x.changed is not None and not self.checks_at_end:
