@@ -83,3 +83,16 @@ def test_nesting_of_a_path_is_limited():
 def test_long_document_may_have_tags_that_span_several_pieces():
     document = f'<a>{"x" * 2 * xmltext.MARKUP_BYTES_MAX}<b c="{"x" * 400_000}"/></a>'
     assert xmltext.is_well_formed(document, is_document=True)
+
+
+@pytest.mark.parametrize(
+    "targets",
+    ["count(DISTINCT x)", "count(DISTINCT ARRAY[x])", "rank() OVER (PARTITION BY x)", "DISTINCT ON (x) 1"],
+)
+def test_xml_cannot_be_grouped_where_json_can(targets):
+    async def run():
+        session = await new_session()
+        assert (await error_of(session, f"SELECT {targets} FROM (SELECT '1'::xml) t (x)")).code == "42883"
+        assert await rows(session, f"SELECT {targets} FROM (SELECT '1'::json) t (x)") == [(1,)]
+
+    run_async(run())

@@ -86,6 +86,7 @@ from txndb.sql.types.core import (
     UNKNOWN,
     VARCHAR,
     XID,
+    XML,
     RangeTypes,
     SqlType,
     array_of,
@@ -448,6 +449,13 @@ def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
         raise sql_error(SqlState.UNDEFINED_FUNCTION, message, hint=hint, position=position)
 
 
+def refuse_xml_keys(keys: Sequence[Expr], nodes: Sequence[ast.Expr]) -> None:
+    """Raise 42883 for xml in the clauses in which released versions accept the other types that have no equality."""
+    for key, node in zip(keys, nodes, strict=False):
+        if key.type.oid in (XML.oid, XML.array):
+            must_compare(key.type, node.pos)
+
+
 # --- aggregates
 
 
@@ -483,6 +491,8 @@ def make_aggregate(
             f"{name}(*) must be used to call a parameterless aggregate function",
             position=node.pos,
         )
+    if node.distinct:
+        refuse_xml_keys(args, node.args)
     if name == GATHER:
         spec = builtin.Aggregate(name, (), RECORD, _gather, init=list, final=tuple, strict=False)
         return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)

@@ -111,6 +111,7 @@ def bind_call(binder: BindsExprs, node: ast.FunctionCall, windows: Windows) -> E
     condition = binder.bind_condition(node.filter, "FILTER") if node.filter is not None else None
     spec = _whole(windows, node.over)
     partition = tuple(binder.bind_known(key) for key in spec.partition_by)
+    fns.refuse_xml_keys(partition, spec.partition_by)
     order = binder.sort_keys(spec.order_by)
     frame = _frame(binder, spec, order)
     if aggregate:
