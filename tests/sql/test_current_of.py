@@ -1,20 +1,25 @@
 """WHERE CURRENT OF beside another node's writers and DDL, and the limit on the changes that a cursor follows."""
 
+from unittest.mock import Mock
+
 import psycopg
 import pytest
 
 from tests.support.postgres.reference import empty_database
 from tests.support.sql.two_sessions import Client, clients
 from txndb.sql.executor import key_changes
+from txndb.sql.plan.row_sources import RowSource, StoredKey
 from txndb.testing.world import SimulatedCluster
 
 TABLE = "DROP TABLE IF EXISTS t; CREATE TABLE t (k int PRIMARY KEY, v int) {}; INSERT INTO t VALUES (1, 0), (2, 0)"
 LAYOUTS = {
     "plain": "",
     "co-located": "TABLESPACE together",
-    "partitioned": "PARTITION BY LIST (k); CREATE TABLE part PARTITION OF t DEFAULT",
+    "partitioned": "PARTITION BY LIST (k); CREATE TABLE part PARTITION OF t DEFAULT;"
+    "CREATE TABLE other PARTITION OF t FOR VALUES IN (3)",
 }
 INCREMENT = "UPDATE t SET v = v + 1 WHERE CURRENT OF c RETURNING v"
+REPLACE = "DELETE FROM t WHERE k = 1; INSERT INTO t VALUES (1, 50)"
 WRITES = ("UPDATE t SET v = 10 WHERE k = 1", "DELETE FROM t WHERE k = 1")
 
 
@@ -63,7 +68,45 @@ def test_concurrent_writes_have_the_outcomes_of_postgres(pair, postgres_records,
             return [overlap((Client(first), Client(second)), *case) for case in cases]
 
     expected = postgres_records.answers("row_locks/current_of", cases, ask, setup=(TABLE,))
-    assert [overlap(pair, *case, LAYOUTS[layout]) for case in cases] == expected
+    for case, outcomes in zip(cases, expected, strict=True):
+        if case[:2] != ("READ COMMITTED", ""):
+            assert overlap(pair, *case, LAYOUTS[layout]) == outcomes
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_unlocked_row_that_another_transaction_has_changed_is_refused(pair, layout):
+    for write in (*WRITES, REPLACE, "UPDATE t SET k = 3 WHERE k = 1"):
+        assert overlap(pair, "READ COMMITTED", "", write, LAYOUTS[layout]) == [None, "40001"]
+    assert overlap(pair, "READ COMMITTED", "", "DELETE FROM t WHERE k = 2", LAYOUTS[layout]) == [None, [1]]
+
+
+def test_cursor_of_a_routine_does_not_write_a_replaced_row(pair):
+    opening = "DO $$ DECLARE c refcursor = 'c'; BEGIN OPEN c FOR TABLE t; MOVE c; END $$"
+    owner, rival = pair
+    owner.prepare(TABLE.format(""), "BEGIN", opening)
+    assert rival(REPLACE) is None
+    assert owner(INCREMENT) == "40001"
+
+
+def test_row_without_a_primary_key_is_followed_through_a_concurrent_update(pair):
+    layout = "; ALTER TABLE t DROP CONSTRAINT t_pkey"
+    assert overlap(pair, "READ COMMITTED", "", WRITES[0], layout) == [None, [11]]
+    assert overlap(pair, "READ COMMITTED", "", REPLACE, layout) == [None, []]
+
+
+def test_reuse_of_a_key_does_not_take_quadratic_time():
+    comparisons = []
+
+    class Write(int):
+        def __gt__(self, other):
+            comparisons.append(other)
+            return int(self) > int(other)
+
+    log = key_changes.KeyLog([RowSource({1: StoredKey(1, (0,), 1)}, 1, 0, 1, may_repeat=False)], Mock)
+    for write in range(1000):
+        log.note(Write(write + 1), 1, [(write % 2,)], [(1 - write % 2,)])
+    assert log.follow((1, 0), 1) == (1, 0)
+    assert len(comparisons) < 20_000
 
 
 @pytest.mark.parametrize("write", WRITES)

@@ -7,17 +7,21 @@ A log that grows too large is given up, which fails only a later WHERE CURRENT O
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from txndb.errors import LimitError, TxndbError
 from txndb.errors.sqlstate import SqlState
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.executor.table import Row
+from txndb.sql.executor.unlocked_rows import UnlockedRow
 from txndb.sql.plan.row_sources import RowKey, RowSource
 
 CHANGES_MAX: Final = 100_000
 _CHANGE_BYTES: Final = 512
+_WRITE: Final = attrgetter("write")
 
 
 class _Change(NamedTuple):
@@ -72,9 +76,9 @@ class KeyLog:
     def _changes_of(self, key: RowKey) -> list[_Change]:
         changes = []
         write = 0
-        while change := next((one for one in self._by_key.get(repr(key), ()) if one.write > write), None):
-            changes.append(change)
-            write, _, key = change
+        while (of_key := self._by_key.get(repr(key))) and of_key[-1].write > write:
+            changes.append(of_key[bisect_left(of_key, write + 1, key=_WRITE)])
+            write, _, key = changes[-1]
         return changes
 
     def follow(self, key: RowKey, position: int) -> RowKey:
@@ -105,8 +109,9 @@ class KeyLog:
     def _remove(self, change: _Change) -> None:
         del self._in_order[change.write, change.old]
         self._bytes -= _size_bytes(change)
-        self._by_key[change.old].remove(change)
-        if not self._by_key[change.old]:
+        of_key = self._by_key[change.old]
+        del of_key[bisect_left(of_key, change.write, key=_WRITE)]
+        if not of_key:
             del self._by_key[change.old]
 
 
@@ -120,6 +125,8 @@ class KeyChanges:
     def __init__(self, open_logs: Callable[[], Iterable[KeyLog]]) -> None:
         self._open_logs = open_logs
         self.write_count = 0
+        self.unlocked_rows: dict[tuple[str, str], UnlockedRow] = {}
+        """The rows to check when the running statement ends, by the names of their cursor and table."""
 
     def note(self, table_id: int, old: Sequence[Row], new: Sequence[Row]) -> None:
         self.write_count += 1

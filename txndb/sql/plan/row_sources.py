@@ -37,6 +37,7 @@ class RowSource(NamedTuple):
     end: int
     may_repeat: bool
     """Whether a join may return a stored row several times."""
+    is_locked: bool = False
 
     def key_in(self, row: Sequence[Datum]) -> RowKey:
         return (

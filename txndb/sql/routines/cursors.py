@@ -38,6 +38,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
         name = None
     for slot, value in step.arguments:
         frame.assign(pl.Place(slot), *frame.evaluate(value))
+    view = call_stack.view or call_stack.block.statement_view()  # The query's own snapshot is no older.
     outcome = frame.query(step.query, for_cursor=True)
     rows, made = outcome.result_set()
     if name is None:
@@ -49,7 +50,7 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
     if store is not rows:
         store.extend(list(rows))
     cursor = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
-    call_stack.session.queries.follow_rows(cursor, outcome.row_sources)
+    call_stack.session.queries.follow_rows(cursor, outcome.row_sources, view)
     cursor.settle(getsizeof(name))
     opened[name] = cursor
     frame.open_cursor_slots |= {step.slot}

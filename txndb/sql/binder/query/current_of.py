@@ -58,7 +58,14 @@ def hidden_keys(st: BindContext, query: ast.Query, scope: Scope, width: int) -> 
             keys, unique_in_id, columns = _key_of(st, scan.table, scan.columns)
             start = width + len(hidden)
             st.row_sources += (
-                RowSource(keys, unique_in_id, start, start + len(columns), may_repeat=len(scope.tables) > 1),
+                RowSource(
+                    keys,
+                    unique_in_id,
+                    start,
+                    start + len(columns),
+                    may_repeat=len(scope.tables) > 1,
+                    is_locked=is_locked,
+                ),
             )
             hidden += columns
     return hidden

@@ -28,11 +28,13 @@ import msgspec
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
+from txndb.primitives.ids import Timestamp
 from txndb.sql.executor.key_changes import KeyLog
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.spill.accounts import LastingAccount, PinnedRows
 from txndb.sql.executor.spill.sizes import rows_bytes
 from txndb.sql.executor.spill.stores import RowStore
+from txndb.sql.executor.unlocked_rows import UnlockedRow
 from txndb.sql.parse import ast
 from txndb.sql.plan.row_sources import RowKey, StoredKeys
 from txndb.sql.session.api import ColumnInfo, Result
@@ -77,6 +79,8 @@ class Cursor(msgspec.Struct, eq=False):
     first: int = 1
     key_log: KeyLog | None = None
     """This is set if the rows end with hidden keys, for WHERE CURRENT OF."""
+    unlocked_read_ts: Timestamp | None = None
+    """The snapshot of a READ COMMITTED cursor, unless it locks its rows."""
     _account: LastingAccount | None = None
     _fixed_bytes: int = CURSOR_BYTES
     _batch_bytes: int = 0
@@ -152,7 +156,10 @@ class Cursor(msgspec.Struct, eq=False):
         elif not self._current_row():
             problem = "is not positioned on a row"
         else:
-            return log.follow(sources[0].key_in(self.rows[self.position - self.first]), self.position)
+            key = sources[0].key_in(self.rows[self.position - self.first])
+            if self.unlocked_read_ts is not None and (changes := self.block.key_changes):
+                changes.unlocked_rows[name, table_name] = UnlockedRow(keys, key, self.unlocked_read_ts)
+            return log.follow(key, self.position)
         raise sql_error(SqlState.INVALID_CURSOR_STATE, f'cursor "{name}" {problem}')
 
     async def _move_as_asked(self, node: ast.FetchCursor) -> range:

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.executor.key_changes import KeyChanges, KeyLog
+from txndb.sql.executor.read_committed import StatementView
 from txndb.sql.executor.spill.accounts import LastingAccount
 from txndb.sql.plan.row_sources import RowKey, RowSource, StoredKeys
 from txndb.sql.session.api import Result
@@ -14,6 +15,7 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.queries.cursors import Cursor, find
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.txn.api import ReadView
 
 Q = TypeVar("Q", Portal, Cursor)
 
@@ -55,11 +57,13 @@ class OpenQueries:
             portal.stream is not None and not portal.done for portal in self.portals.values()
         )
 
-    def follow_rows(self, cursor: Cursor, sources: Sequence[RowSource]) -> None:
-        """Prepare a new cursor, whose rows end with the keys of `sources`, for WHERE CURRENT OF."""
+    def follow_rows(self, cursor: Cursor, sources: Sequence[RowSource], view: ReadView | None) -> None:
+        """Prepare a new cursor, whose rows from `view` end with the keys of `sources`, for WHERE CURRENT OF."""
         if sources:
             cursor.key_log = KeyLog(sources, self._new_account)
             cursor.block.key_changes = cursor.block.key_changes or KeyChanges(self._key_logs)
+            if isinstance(view, StatementView) and view.txn.snapshot is None and not sources[0].is_locked:
+                cursor.unlocked_read_ts = view.snapshot.fix()
 
     def _key_logs(self) -> Iterator[KeyLog]:
         for cursor in self.cursors.values():

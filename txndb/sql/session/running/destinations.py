@@ -107,7 +107,9 @@ class ToCursor(Destination[Cursor]):
             scroll=bool(node.scroll),
             hold=node.hold,
         )
-        execution.transactions.queries.follow_rows(cursor, execution.executable.plan.row_sources)
+        execution.transactions.queries.follow_rows(
+            cursor, execution.executable.plan.row_sources, execution.exec_context.view
+        )
         cursor.settle(self._statement_bytes)
         if execution.may_stay_open and not _would_delay_effects(execution):
             if execution.owns_block:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from txndb.errors import LockTimeoutError
@@ -25,6 +26,7 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.execution_sets import NotASetError
+from txndb.sql.executor.key_changes import KeyChanges
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
 from txndb.sql.executor.spill.stores import pieces_of
@@ -114,12 +116,27 @@ class Execution:
 
     def run(self, work: Work[T]) -> Coroutine[Any, Any, T]:
         """Run the statement through `work`, such as `Executable.run`, and restart it as often as necessary."""
+        if self.block.key_changes is not None:
+            work = partial(self._run_beside_cursors, work, self.block.key_changes)
         if not self._may_restart:
             return work(self.exec_context)
         plan = self.executable.plan
         if plan.calls or plan.has_effects or plan.changes:
             return self._run_in_subtransaction(work)
         return self._run_with_restarts(work, None)  # It locks all of its rows before it changes anything.
+
+    async def _run_beside_cursors(self, work: Work[T], changes: KeyChanges, x: ExecContext) -> T:
+        """Run `work`, and then check the unlocked rows that it has named with WHERE CURRENT OF."""
+        outer_rows = changes.unlocked_rows
+        changes.unlocked_rows = {}
+        try:
+            result = await work(x)
+            for row in changes.unlocked_rows.values():
+                assert self.block.txn is not None
+                await row.require_unchanged(x.catalog, self.transactions.context.services.kv, self.block.txn)
+            return result
+        finally:
+            changes.unlocked_rows = outer_rows
 
     def run_to_end(self, *, tries_by_key: bool = True) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
         """Run the whole statement, by its function if it accesses rows by key. Return its row count and its rows."""
