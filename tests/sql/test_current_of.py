@@ -144,3 +144,18 @@ def test_cursor_needs_no_privilege_on_the_key(pair):
     client.prepare(TABLE.format(""), "BEGIN", "CREATE ROLE ann; GRANT SELECT (v), UPDATE (v) ON t TO ann")
     assert client("SET ROLE ann", "DECLARE c CURSOR FOR SELECT v FROM t", "MOVE c", INCREMENT) == [1]
     assert client("DELETE FROM t WHERE CURRENT OF c") == "42501"
+
+
+@pytest.mark.parametrize(
+    "layout",
+    [
+        "; CREATE TABLE child () INHERITS (t)",
+        f"{LAYOUTS['partitioned']}; ALTER TABLE t DROP CONSTRAINT t_pkey",
+    ],
+    ids=["inheritance", "partitions"],
+)
+def test_hierarchy_without_a_shared_key_is_not_scanned(pair, layout):
+    client = pair[0]
+    client.prepare("BEGIN", TABLE.format(layout), "DECLARE c CURSOR FOR TABLE t", "MOVE c")
+    assert "Seq Scan" not in "".join(client(f"EXPLAIN {INCREMENT}"))
+    assert client(INCREMENT) == [1]

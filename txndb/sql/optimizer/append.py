@@ -8,9 +8,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.sql.binder.query.current_of import cursor_key_in_child
 from txndb.sql.binder.query.inheritance import stored_row
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.access_paths import AccessPaths
+from txndb.sql.optimizer.conditions import equality
 from txndb.sql.optimizer.context import PlanContext, Wanted, above
 from txndb.sql.optimizer.key_limits import with_child_key
 from txndb.sql.optimizer.partition_pruning import Pruning
@@ -100,6 +102,7 @@ def _plan_child(context: PlanContext, scan: Scan, child: Scan, wanted: Wanted) -
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
     filters = [with_child_key(condition, scan, child) for condition in scan.filters]
+    filters += [equality(*pair) for pair in cursor_key_in_child(scan.filters, child)]
     late_filters = tuple(
         condition
         for condition in filters

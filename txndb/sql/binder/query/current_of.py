@@ -1,17 +1,17 @@
 """Binds both sides of WHERE CURRENT OF: a cursor's query returns hidden primary keys, by which DML finds the row.
 
 DECLARE c CURSOR FOR SELECT a FROM t    => SELECT a, id FROM t
-DELETE FROM t WHERE CURRENT OF c        => DELETE FROM t WHERE id = current_of('c', …)
+DELETE FROM t WHERE CURRENT OF c        => DELETE FROM t WHERE id = key_part(current_of('c', …), …)
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.primitives.datum import Datum
-from txndb.sql.binder.query.inheritance import is_append_rel
+from txndb.sql.binder.query.inheritance import is_append_rel, key_of
 from txndb.sql.binder.query.system_columns import Ctid, ctid_of, key_space
 from txndb.sql.binder.scalar.functions import make_operator
 from txndb.sql.binder.scope import BindContext, Scope
@@ -19,9 +19,10 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import storage_tables_of, table_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Param
+from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.row_sources import RowKey, RowSource, StoredKey, StoredKeys
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REFCURSOR, TEXT, SqlType
+from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REFCURSOR, TEXT
 
 
 def _key_of(
@@ -87,25 +88,42 @@ def current_row_conditions(
     st.needs_own_transaction = True
     keys, unique_in_id, columns = _key_of(st, table, cols)
 
-    def key_part(env: EvalContext, cursor: str | None, _table_id: int, part: int) -> Datum:
+    def cursor_key(env: EvalContext, cursor: str | None, _table_id: int) -> RowKey:
         if cursor is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'cursor variable "{node.cursor}" is null')
         assert env.current_row_key is not None
-        key = env.current_row_key(cursor, table.name, keys)
-        if not unique_in_id:
-            return key
-        return key[part] if key and key[0] == unique_in_id else None
+        return env.current_row_key(cursor, table.name, keys)
 
-    def current(type_: SqlType, part: int) -> Expr:
-        args = _cursor_name(st, node), Const(OID, table.id), Const(INT4, part)
-        return Call(type_, "current_of", args, key_part, strict=False, volatility="s", needs="session")
-
+    args = _cursor_name(st, node), Const(OID, table.id)
+    key = Call(RECORD, "current_of", args, cursor_key, strict=False, volatility="s", needs="session")
     if not unique_in_id:
-        return (Call(BOOL, "is_same_row", (*columns, current(RECORD, 0)), _is_same, volatility="s"),)
-    return tuple(
-        make_operator(st, "=", column, current(column.type, part)) for part, column in enumerate(columns, 1)
-    )
+        return (Call(BOOL, "is_same_row", (*columns, key), _IsSameRow(keys), volatility="s"),)
+    return tuple(make_operator(st, "=", *pair) for pair in _with_values(columns, key, unique_in_id))
 
 
-def _is_same(key: RowKey, other: RowKey) -> bool:
-    return repr(key) == repr(other)  # A NaN does not equal itself.
+def cursor_key_in_child(conditions: Sequence[Expr], child: Scan) -> Iterator[tuple[Expr, Expr]]:
+    """If a hierarchy's conditions include WHERE CURRENT OF, yield a child's key columns with the values to look up."""
+    for condition in conditions:
+        if isinstance(condition, Call) and isinstance(condition.fn, _IsSameRow):
+            unique_in_id = condition.fn.keys[child.table.id].unique_in_id
+            yield from _with_values(key_of(child.table, child.columns), condition.args[1], unique_in_id)
+
+
+def _with_values(columns: Sequence[Expr], key: Expr, unique_in_id: int) -> Iterator[tuple[Expr, Expr]]:
+    for part, column in enumerate(columns, 1):
+        args = key, Const(OID, unique_in_id), Const(INT4, part)
+        yield column, Call(column.type, "key_part", args, _key_part, strict=False, volatility="s")
+
+
+def _key_part(key: RowKey, unique_in_id: int, part: int) -> Datum:
+    return key[part] if key and key[0] == unique_in_id else None
+
+
+class _IsSameRow:
+    """Compares rows of a hierarchy whose tables share no key."""
+
+    def __init__(self, keys: StoredKeys) -> None:
+        self.keys = keys
+
+    def __call__(self, key: RowKey, other: RowKey) -> bool:
+        return repr(key) == repr(other)  # A NaN does not equal itself.
