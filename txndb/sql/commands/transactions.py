@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
@@ -14,6 +15,9 @@ from txndb.sql.session.blocks.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.transactions import Transactions
+
+_DEFERRABLE: Final = "transaction_deferrable"
+"""AND CHAIN copies this setting so that SHOW reports it. It has no other effect."""
 
 
 async def begin(
@@ -48,7 +52,7 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
 
 def _deferrable(transactions: Transactions) -> str | None:
     settings = transactions.context.settings
-    return settings.get("transaction_deferrable") if "transaction_deferrable" in settings.values else None
+    return settings.get(_DEFERRABLE) if _DEFERRABLE in settings.values else None
 
 
 def _chain(transactions: Transactions, ended: Block, deferrable: str | None) -> None:
@@ -58,7 +62,7 @@ def _chain(transactions: Transactions, ended: Block, deferrable: str | None) -> 
         explicit=True, read_only=ended.read_only, age=age, isolation=ended.isolation
     )
     if deferrable is not None:
-        transactions.context.settings.set_for("transaction_deferrable", deferrable, local=True)
+        transactions.context.settings.set_for(_DEFERRABLE, deferrable, local=True)
 
 
 async def commit(
