@@ -39,7 +39,7 @@ def _two_digits(match: re.Match[str]) -> str:
 def for_manual(text: str) -> str:
     """Return Markdown text with the numbers in its tables rounded to two significant digits.
 
-    Performance goals and the "missed" marks are removed.
+    Performance goals, the "missed" marks and the columns in `WITHOUT_SPREAD` are removed.
     """
     lines, header = [], []
     for line in re.sub(r" \*\*missed\*\*| \(goal: [^)]*\)", "", text).splitlines():

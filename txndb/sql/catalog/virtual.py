@@ -242,7 +242,7 @@ class SessionInfo(msgspec.Struct):
     """The session's temporary schema, once it has created one."""
     parameters: SessionParameters | None = None
     prepared: Callable[[], Iterable[tuple[str, str, int, list[int], list[int] | None, bool]]] | None = None
-    """Lists the prepared statements: name, text, time, parameter types, and whether PREPARE created it."""
+    """Lists the prepared statements: name, text, time, parameter and result types, and whether PREPARE created it."""
     cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
     """Lists the cursors and portals, as pg_cursors shows them."""
     query: Callable[[], str] = str
