@@ -17,6 +17,7 @@ from txndb.workloads.skew import check_skew
 _INDEXED: Final = ("seqscan",)
 _LOOKUP: Final = ("seqscan", "hashjoin", "mergejoin")
 _KEYS: Final = "(VALUES ($1::int), (-100), (9000)) v (key)"
+_OR_JOIN: Final = f"SELECT 1 FROM {_KEYS} LEFT JOIN {{}} ON a = key OR b = key HAVING count(name) > 0"
 WAYS: Final = {
     "keys": (_INDEXED, "SELECT id FROM {} WHERE id IN ($1, -100, 9000)"),
     "ctid": (
@@ -48,6 +49,8 @@ WAYS: Final = {
         _LOOKUP,
         f"SELECT b FROM {_KEYS}, LATERAL (SELECT b FROM {{}} WHERE a = key ORDER BY b DESC LIMIT 1) s",
     ),
+    "hashed or": (("nestloop",), _OR_JOIN),
+    "batched or": (_LOOKUP, _OR_JOIN),
     "merge": (("hashjoin", "nestloop"), f"SELECT id FROM {_KEYS} JOIN {{}} ON id = key"),
 }
 """For each access path, the planner methods to disable, and a query that returns a row if the key is present."""

@@ -88,6 +88,8 @@ def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join
         "semi": "Nested Loop Semi",
         "batched": "Batch",
         "lateral": "Backward",
+        "hashed or": "Hash Left Join",
+        "batched or": "Batched Cond",
         "merge": "Merge Join",
     }
 
