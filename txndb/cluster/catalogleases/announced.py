@@ -40,6 +40,7 @@ class AnnouncedLock:
     announcement: LockAnnouncement
     granted: Keys = NO_KEYS
     wanted: Keys = NO_KEYS
+    relation_ids: set[int] = field(default_factory=set)
     passing: set[Waiter] = field(default_factory=set)
     """The waiters that go before the request, which therefore waits for them too."""
     outlasting: set[UserLease] | None = None
@@ -52,6 +53,17 @@ class AnnouncedLock:
     @property
     def age(self) -> Age:
         return self.announcement.age
+
+    def set_keys(self, granted: Keys, wanted: Keys) -> None:
+        """Replace the keys. Only new ones are parsed, because a migration's lock grows with each table or partition."""
+        known = self.granted | self.wanted
+        keys = granted | wanted
+        if not known <= keys:
+            known = NO_KEYS
+            self.relation_ids.clear()
+        self.relation_ids.update(locked_relations(keys - known))
+        self.granted = granted
+        self.wanted = wanted
 
 
 @dataclass(eq=False)
@@ -99,7 +111,7 @@ class AnnouncedLocks:
         keys = frozenset(announcement.granted), frozenset(announcement.wanted)
         lock.announcement = announcement
         if keys != (lock.granted, lock.wanted):
-            lock.granted, lock.wanted = keys
+            lock.set_keys(*keys)
             self._on_keys_changed()
         if announcement.is_withdrawn:
             lock.passing.clear()
@@ -154,9 +166,7 @@ class AnnouncedLocks:
 
     def _on_keys_changed(self) -> None:
         self.change_count += 1
-        self.locked_ids = {
-            key for lock in self.locks.values() for key in locked_relations(lock.granted | lock.wanted)
-        }
+        self.locked_ids = {relation_id for lock in self.locks.values() for relation_id in lock.relation_ids}
 
     def _wake(self) -> None:
         if self._changed is not None:

@@ -22,7 +22,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.index_data.backfill import each_row
 from txndb.sql.ddl.integrity import foreign_keys
-from txndb.sql.ddl.relations.sequences import renew_sequence, sequence_state
+from txndb.sql.ddl.relations.sequences import renew_sequences, sequence_state
 from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.spill.stores import RowStore
 from txndb.sql.executor.table import Row, TableCodec
@@ -127,4 +127,5 @@ async def advance_sequences(c: DdlContext, keeper: SnapshotKeeper, past: Catalog
             lead = (then.last_value - now.last_value) * new.increment
             is_ahead = lead > 0 or (lead == 0 and not now.is_called)
             if then.is_called and is_ahead and new.lowest <= then.last_value <= new.max_value:
-                await sequence_state(c).set(await renew_sequence(c, new), (then.last_value, True))
+                [renewed] = await renew_sequences(c, [new])
+                await sequence_state(c).set(renewed, (then.last_value, True))

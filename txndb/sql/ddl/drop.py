@@ -36,7 +36,7 @@ from txndb.sql.ddl.objects.types import find_type_named, maybe_type
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.ddl.placement.tablespaces import drop_tablespace
 from txndb.sql.ddl.privileges import must_own
-from txndb.sql.ddl.relations.sequences import renew_sequence
+from txndb.sql.ddl.relations.sequences import renew_sequences
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.kinds import ObjectKind
@@ -220,19 +220,19 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
 
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:
     """Run TRUNCATE."""
-    for table in truncated_tables(c, node):
-        await truncate_table(c, table, Truncation(node.cascade, node.restart_identity))
+    await truncate_tables(c, truncated_tables(c, node), Truncation(node.cascade, node.restart_identity))
     return "TRUNCATE TABLE"
 
 
-async def truncate_table(c: DdlContext, table: TableDesc, options: Truncation) -> None:
-    """Give every index of a table a new id, which turns its old data into garbage."""
-    c.discard(table, *table.all_indexes)
-    if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
-        record_replacement(c.txn, table, options)
-    c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
+async def truncate_tables(c: DdlContext, tables: list[TableDesc], options: Truncation) -> None:
+    """Give every index of these tables a new id, which turns its old data into garbage."""
+    for table in tables:
+        c.discard(table, *table.all_indexes)
+        if c.kv.version_in_use >= Since.LOGICAL_REPLICATION:
+            record_replacement(c.txn, table, options)
+        c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
     if options.restart_identity:
-        await _restart_identity(c, table)
+        await _restart_identity(c, tables)
 
 
 def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) -> list[TableDesc]:
@@ -261,15 +261,15 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
     return queue
 
 
-async def _restart_identity(c: DdlContext, table: TableDesc) -> None:
-    for sequence in map(
-        c.catalog.by_id,
-        (
-            column.sequence_id
-            for column in table.columns
-            if column.sequence_id and not column.has_parent_identity
-        ),
-    ):
-        if isinstance(sequence, SequenceDesc):
-            c.acl_checker.must_own(sequence)
-            await renew_sequence(c, sequence)
+async def _restart_identity(c: DdlContext, tables: list[TableDesc]) -> None:
+    sequence_ids = dict.fromkeys(
+        column.sequence_id
+        for table in tables
+        for column in table.columns
+        if column.sequence_id and not column.has_parent_identity
+    )
+    sequences = [found for found in map(c.catalog.by_id, sequence_ids) if isinstance(found, SequenceDesc)]
+    for sequence in sequences:
+        c.acl_checker.must_own(sequence)
+    if sequences:
+        await renew_sequences(c, sequences)

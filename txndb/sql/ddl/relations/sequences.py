@@ -113,19 +113,26 @@ async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
     """Restart a sequence. RESTART is transactional, so the sequence gets a new counter, which no node has
     cached. The counter is written at once, because nextval() reads it outside this transaction."""
     _check_position(changed, value)
-    await sequence_state(c).set(await renew_sequence(c, changed), (value, False))
+    [renewed] = await renew_sequences(c, [changed])
+    await sequence_state(c).set(renewed, (value, False))
 
 
-async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
-    """Give a sequence a new counter, so that no node uses values that it cached before."""
-    if sequence.counter_id or c.kv.version_in_use >= Since.STABLE_OIDS:
-        made = replace(sequence, counter_id=await c.new_storage_id())
-        c.apply([made])
-    else:
-        made = await _with_new_oid(c, sequence)
-    c.txn.delete(sequence_key(sequence.storage_id))
-    await c.concurrency.before_locking_rows(c.catalog, (sequence.id,))
-    return made
+async def renew_sequences(c: DdlContext, sequences: list[SequenceDesc]) -> list[SequenceDesc]:
+    """Give sequences new counters, so that no node uses values that it cached before.
+
+    They are locked together, because each request sends the transaction's whole metadata lock to all nodes.
+    """
+    renewed = []
+    for sequence in sequences:
+        if sequence.counter_id or c.kv.version_in_use >= Since.STABLE_OIDS:
+            made = replace(sequence, counter_id=await c.new_storage_id())
+            c.apply([made])
+        else:
+            made = await _with_new_oid(c, sequence)
+        c.txn.delete(sequence_key(sequence.storage_id))
+        renewed.append(made)
+    await c.concurrency.before_locking_rows(c.catalog, [sequence.id for sequence in sequences])
+    return renewed
 
 
 async def _with_new_oid(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:

@@ -8,7 +8,7 @@ from functools import partial
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.replacements import Truncation
-from txndb.sql.ddl.drop import truncate_table
+from txndb.sql.ddl.drop import truncate_tables
 from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
@@ -46,9 +46,8 @@ async def apply_truncate(
                     "cannot truncate a table referenced in a foreign key constraint",
                     detail=f'Table "{child.name}" references "{table.name}".',
                 )
-        await truncate_table(
-            c, c.current(table), Truncation(cascade=False, restart_identity=restart_identity)
-        )
+    options = Truncation(cascade=False, restart_identity=restart_identity)
+    await truncate_tables(c, list(map(c.current, tables.values())), options)
     install_new_storage(block, c)
     await _fire(session, block, map(c.current, tables.values()), Triggers.end)
 
