@@ -186,12 +186,15 @@ def power(base: Decimal, exponent: Decimal, *, keeps_digits: bool = False) -> De
     rough_scale = max(8 - _ln_weight(magnitude), 0)
     rough = decimals.round_to(longmath.ln(magnitude, _precise(rough_scale + 8)), rough_scale)
     logarithm = decimals.wide_multiply(rough, exponent)
-    if abs(logarithm) >= _EXPONENT_END:
+    if abs(logarithm) >= _EXPONENT_END + 1:  # The estimate may be slightly too large.
         return _beyond(logarithm, RESULT_SCALE_MAX)
     weight = int(float(decimals.round_to(logarithm, rough_scale)) * _LOG10_E)
     scale = _bounded_scale(SIGNIFICANT_DIGITS_MIN - weight, scale_of(base), scale_of(exponent))
     context = _precise(scale + max(weight, 0) + 20)
-    result = longmath.exp(context.multiply(longmath.ln(magnitude, context), exponent), context)
+    logarithm = context.multiply(longmath.ln(magnitude, context), exponent)
+    if abs(logarithm) >= _EXPONENT_END:
+        return _beyond(logarithm, RESULT_SCALE_MAX)
+    result = longmath.exp(logarithm, context)
     odd = base < 0 and decimals.is_odd(exponent)
     return decimals.round_to(result.copy_negate() if odd else result, scale)
 
