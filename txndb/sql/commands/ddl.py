@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from txndb.sql.catalog.store import descriptor_bytes
 from txndb.sql.commands.prepare import bind_arguments, prepared_query
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
+from txndb.sql.ddl.objects.databases import remaining_sessions
 from txndb.sql.ddl.placement.spans import find_index, split_keys
 from txndb.sql.ddl.relations.indexes import tables_to_reindex
 from txndb.sql.executor.constraints.constraint_queue import run_after_checks
@@ -40,6 +42,9 @@ from txndb.sql.session.shared.redaction import for_log
 from txndb.sql.workers import concurrent_index
 from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 
+DISCONNECT_WAIT_S: Final = 0.2
+"""How long DROP DATABASE waits for sessions to end. This is short, because the others only cause a warning."""
+
 
 async def run_ddl_statement(
     session: Session, node: ast.Statement, source: Source, params: Sequence[Datum], block: Block | None
@@ -51,6 +56,8 @@ async def run_ddl_statement(
         source = replace(source, param_types=prepared.param_types, variables=None)
     if isinstance(node, ast.Reindex) and node.is_for_many_tables and not node.table_id:
         return await _reindex_each_table(session, node, source)
+    if isinstance(node, ast.Drop) and node.kind == ObjectKind.DATABASE and not node.force:
+        await _wait_for_disconnects(session, node)
     if block is not None:
         return await _ddl_in_block(session, node, source, block, params)
     # An older transaction that uses a changed object may wound the DDL each time it renews its lease. All those
@@ -66,6 +73,14 @@ async def run_ddl_statement(
             session, None, concurrent_index.IndexBuildDetails(outcome.unbuilt), wait_us
         )
     return Result(outcome.tag)
+
+
+async def _wait_for_disconnects(session: Session, node: ast.Drop) -> None:
+    """Wait before the transaction of DROP DATABASE begins. Inside it, the sessions' DDL would restart it forever."""
+    async with session.context.using_newest_catalog(None) as catalog:
+        databases = [catalog.database(name.name) for name in node.names]
+    for database in filter(None, databases):
+        await remaining_sessions(session.context.info, database, DISCONNECT_WAIT_S)
 
 
 async def _reindex_each_table(session: Session, node: ast.Reindex, source: Source) -> Result:

@@ -17,6 +17,7 @@ from txndb.sql.catalog.parameters import boolean, locale_encoding
 from txndb.sql.catalog.store import read_version
 from txndb.sql.catalog.tablespaces import REFERENCE_TABLESPACE
 from txndb.sql.catalog.templates import BUILT_IN_TEMPLATES, TEMPLATE0, TEMPLATE1, TemplateSnapshot
+from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.catalog.without_effect import warning
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.context import DdlContext
@@ -293,18 +294,25 @@ async def rename_database(c: DdlContext, node: ast.Rename) -> str:
 
 async def _wait_until_unused(c: DdlContext, database: DatabaseDesc) -> None:
     """Raise 55006 unless the sessions of a database end soon. They would go on using its old name."""
+    if count := await remaining_sessions(c.info, database, SESSION_END_WAIT_S):
+        others = "is 1 other session" if count == 1 else f"are {count} other sessions"
+        raise sql_error(
+            SqlState.OBJECT_IN_USE,
+            f'database "{database.name}" is being accessed by other users',
+            detail=f"There {others} using the database.",
+        )
+
+
+async def remaining_sessions(info: SessionInfo, database: DatabaseDesc, wait_s: float) -> int:
+    """Count the sessions of a database that do not end within `wait_s`.
+
+    The protocol does not acknowledge a disconnect, so a client's next statement can overtake the end of its session.
+    """
     loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + SESSION_END_WAIT_S
+    deadline_s = loop.time() + wait_s
     while True:
-        sessions = (await c.info.backend.sessions.survey()).sessions
+        sessions = (await info.backend.sessions.survey()).sessions
         count = sum(session.database_id == database.id for session in sessions)
-        if not count:
-            return
-        if loop.time() >= deadline_s:
-            others = "is 1 other session" if count == 1 else f"are {count} other sessions"
-            raise sql_error(
-                SqlState.OBJECT_IN_USE,
-                f'database "{database.name}" is being accessed by other users',
-                detail=f"There {others} using the database.",
-            )
+        if not count or loop.time() >= deadline_s:
+            return count
         await asyncio.sleep(SESSION_END_POLL_S)
