@@ -67,7 +67,6 @@ class Workspace:
         source = self._download(suite.package)
         for name, text in suite.files.items():
             (source / name).write_text(text)
-        (source / REPORT).unlink(missing_ok=True)
         prepare_database(url, suite)
         address = f"{urlsplit(url).netloc}/{DATABASE}"
         log_path = report.with_suffix(".log")
@@ -88,13 +87,19 @@ class Workspace:
         click.echo(f"{suite.name} took {time.monotonic() - started_s:.0f} s on {report.stem}", err=True)
 
     def _download(self, package: str) -> Path:
-        """Download and unpack a source package unless it is already there, and return its directory."""
+        """Download a source package unless it is already there, unpack it afresh, and return its directory.
+
+        Django's suite leaves a directory `cache` behind, which would hide the tests of that name from the next run.
+        """
         sources = self._directory / "sources"
         source = sources / f"{package}-{VERSIONS[package]}"
-        if not source.exists():
+        archive = Path(f"{source}.tar.gz")
+        if not archive.exists():
             requirement = f"{package}=={VERSIONS[package]}"
             self._run_pip("download", "--no-deps", f"--no-binary={package}", f"--dest={sources}", requirement)
-            subprocess.run(["tar", "xf", f"{source}.tar.gz"], cwd=sources, check=True)
+        if source.exists():
+            shutil.rmtree(source)
+        subprocess.run(["tar", "xf", archive], cwd=sources, check=True)
         return source
 
     def _run_pip(self, *arguments: str) -> None:
