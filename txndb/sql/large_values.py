@@ -46,7 +46,7 @@ ESCAPED_PARTS: Final = f"{{1,{2 * ESCAPES_MAX + 1}}}+"
 CACHED_LENGTH_MAX: Final = 16 * 1024
 CACHED_TOTAL_MAX: Final = 16 * CACHED_LENGTH_MAX
 UNPAUSED_PIECE_STEPS: Final = 2 * STATEMENT_TURN_STEPS
-"""One piece of work, such as a search of one string, counts as at most this much if it cannot pause."""
+"""What a slow search of one string counts as, if it cannot pause."""
 UNPAUSED_STEPS_MAX: Final = 10 * UNPAUSED_PIECE_STEPS
 """A leaseholder gives up a filter that needs more work than this between two looks at the clock."""
 
@@ -70,7 +70,7 @@ class Allowance:
         self.steps = inf
 
     def spend(self, steps: int) -> None:
-        self.steps -= min(steps, UNPAUSED_PIECE_STEPS)
+        self.steps -= steps
         if self.steps < 0:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "the filter takes too long for a leaseholder")
 

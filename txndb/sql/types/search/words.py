@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
-from txndb.sql.large_values import paced, pause, text_cache
+from txndb.sql.large_values import pause, text_cache
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.match_time import MATCH_S_MAX, all_matches
 from txndb.sql.types.search import queries, vectors
@@ -43,7 +43,7 @@ _TOKEN: Final = rf"""
   | (?P<uint>[0-9]++) | (?P<file>(?<![^a-z0-9>])(?:~{_NAME}{_STEP}*+|\.\.(?=\s|\Z)))
 """
 _UNTIMED_CHARACTERS_MAX: Final = 256
-_WORD_STEPS: Final = 4
+_WORD_STEPS: Final = 10
 """Stemming a new word takes far longer than a step, but it must count the same whether it is cached or not."""
 
 
@@ -57,7 +57,7 @@ def _split(text: str) -> Iterator[regex.Match[str]]:
     is_short = len(text) <= _UNTIMED_CHARACTERS_MAX
     try:
         for found in pattern.finditer(text) if is_short else all_matches(pattern, text, extra_s=MATCH_S_MAX):
-            pause(_WORD_STEPS)
+            pause()
             yield found
     except SqlError as error:
         if error.code != SqlState.STATEMENT_TOO_COMPLEX:
@@ -103,14 +103,13 @@ def _lexemes(configuration: Configuration, text: str) -> Iterator[str]:
     for found in _split(_checked_lower(text)):
         parts: Iterable[tuple[str, str]] = ()
         if found.lastgroup == "joined":
-            parts = chain(
-                [(found["joined"], "joined")], zip(paced(found["joined"].split("-")), repeat("part"))
-            )
+            parts = chain([(found["joined"], "joined")], zip(found["joined"].split("-"), repeat("part")))
         elif found.lastgroup == "url_path":
             parts = ((found[0], "url"), (found["host"], "host"), (found["url_path"], "url_path"))
         elif found.lastgroup:
             parts = ((found[0], found.lastgroup),)
         for token, form in parts:
+            pause(_WORD_STEPS)
             lexeme = _lexeme(token, form, configuration)
             if lexeme is not None and len(lexeme.encode()) <= vectors.LEXEME_BYTES_MAX:
                 yield lexeme
