@@ -11,7 +11,7 @@ repetition.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 LETTER: Final = r"[^\x00-@\[-^`{-\x7f]"
@@ -67,13 +67,17 @@ def bracketed(depth: int) -> str:
     return rf"""[(\[](?>[^()\[\]'"]++|'[^']*+'|"[^"]*+"{inner})*+[)\]]"""
 
 
-def block_comment_end(text: str, start: int) -> int | None:
-    """Return the end of the block comment that starts here, or None if it is not closed. Block comments nest."""
+def block_comment_end(text: str, start: int, pause: Callable[[], None] = lambda: None) -> int | None:
+    """Return the end of the block comment that starts here, or None if it is not closed.
+
+    Block comments nest. `pause` is called at each of their delimiters.
+    """
     depth = 0
     for mark in _COMMENT_MARK.finditer(text, start):
         depth += 1 if mark[0] == "/*" else -1
         if depth == 0:
             return mark.end()
+        pause()
     return None
 
 

@@ -3,6 +3,7 @@
 This covers the lexer, query normalization, log redaction, the SQL shell and the Python driver.
 """
 
+import asyncio
 import re
 import string
 from random import Random
@@ -13,7 +14,8 @@ from tests.support.fuzz.budget import seeds
 from txndb.client.placeholders import call_of, convert
 from txndb.shell.statements import copies_in, copies_out, spans
 from txndb.sql.parse import normalize, scan, tokenize
-from txndb.sql.session.shared.redaction import fingerprint, for_log
+from txndb.sql.parse.runs import REPEATS_MAX
+from txndb.sql.session.shared.redaction import UNINTERRUPTED_CHARS_MAX, fingerprint, for_log, whole_for_log
 from txndb.text import lexical
 
 
@@ -84,6 +86,32 @@ def _tokens(sql: str) -> list[tuple[str, str]]:
     return [(token.kind, token.value) for token in tokenize(sql)]
 
 
+def _logged_as_long(sql: str) -> str:
+    return asyncio.run(whole_for_log(sql + " " * UNINTERRUPTED_CHARS_MAX))
+
+
+def test_long_tokens_are_masked_like_short_ones():
+    secret = "secret" * 100
+    for written in (f"'{secret}'", f"$${secret}$$", f'"{secret}"', secret, f"/*{secret}*/ secret"):
+        assert _logged_as_long(f"ALTER ROLE u PASSWORD {written}") == "ALTER ROLE u PASSWORD ?"
+    assert _logged_as_long("DROP TABLE " + "T" * 600) == f'DROP TABLE "{"t" * 63}"'
+
+
+@pytest.mark.parametrize("count", [REPEATS_MAX - 1, REPEATS_MAX, REPEATS_MAX + 1])
+def test_token_that_is_scanned_in_pieces_keeps_its_value(count):
+    for written, token in (
+        ("'a" + "''" * count + "'", ("STRING", "a" + "'" * count)),
+        ("E'" + "''" * count + "'", ("STRING", "'" * count)),
+        ("'a'" + "--\n" * count + "'b'", ("STRING", "ab")),
+        ("X'" + "01" * count + "'", ("BITSTRING", "00000001" * count)),
+        ('"' + '""' * count + '"', ("IDENT", '"' * 63)),
+        ("--\n" * count + "a1", ("IDENT", "a1")),
+    ):
+        assert _tokens(written) == [token, ("EOF", "")]
+        assert normalize(f"SELECT {written}").values in ((), token[1:])
+    assert normalize("SELECT " + "a1," * count + "a1").values == ()
+
+
 @pytest.mark.fuzz
 @pytest.mark.parametrize("statement", STATEMENTS)
 def test_comments_and_whitespace_between_tokens_have_no_effect(statement):
@@ -101,6 +129,8 @@ def test_comments_and_whitespace_between_tokens_have_no_effect(statement):
         assert normalize(sql).values == normalize(plain).values, sql
         assert fingerprint(sql) == fingerprint(plain), sql
         assert "secret" not in for_log(sql), sql
+        assert "secret" not in _logged_as_long(sql), sql
+        assert _logged_as_long(plain) == for_log(plain), sql
         assert spans(sql + ";") == ([(len(start), len(sql))], len(sql) + 1), sql
         assert copies_in(sql) == ("STDIN" in words), sql
         assert copies_out(sql) == ("STDOUT" in words), sql

@@ -14,6 +14,7 @@ import regex
 
 from tests.support.sql.harness import new_session, outcome, run_async
 from tests.support.timing import assert_fewer_steps
+from txndb.errors import SqlError
 from txndb.ranges.reading import ReplicaReader
 from txndb.sql import large_values
 from txndb.sql.functions import extensions, string
@@ -28,6 +29,7 @@ SETUP = (
     "CREATE TABLE huge AS SELECT repeat(md5('x'), 100000) AS w",
     "LISTEN c",
     "SELECT lo_create(7)",
+    "SELECT to_tsvector('english', 'words')",  # Otherwise the first test to need a stemmer would time its import.
 )
 SLOW = r"w ~ '^(a|aa)+\1$'"
 WORDS = "string_agg('word' || translate(g::text, '0123456789', 'abcdefghij'), ' ')"
@@ -63,6 +65,10 @@ STATEMENTS = {
         f"SELECT length(to_tsvector('english', {WORDS})) > 3000 FROM generate_series(1, 4000) g",
         "t",
     ),
+    "many parts of a word": (
+        f"SELECT length(to_tsvector('english', replace({WORDS}, ' ', '-'))) > 3000 FROM generate_series(1, 4000) g",
+        "t",
+    ),
     "many notifications": ("SELECT count(pg_notify('c', g::text)) FROM generate_series(1, 50000) g", "50000"),
     "many writes to a large object": (
         "SELECT count(lo_put(7, g, 'x')) FROM generate_series(1, 20000) g",
@@ -70,6 +76,15 @@ STATEMENTS = {
     ),
     "huge number with underscores": ("SELECT (repeat('1_', 5000000) || '1')::int", "22P02"),
     "huge literal with underscores": ("SELECT 1" + "_1" * 2_000_000, "42601"),
+    "many escapes": ("SELECT length(E'" + r"\n" * 300_000 + "')", "300000"),
+    "many Unicode escapes": ("SELECT length(U&'" + r"\0041" * 400_000 + "')", "400000"),
+    "many quotes in a name": ('SELECT 1 AS "' + '""' * 1_000_000 + '"', "1"),
+    "huge name": ("SELECT 1 AS " + "ä" * 2_000_000, "1"),
+    "huge bit string": ("SELECT length(X'" + "f" * 1_000_000 + "')", "4000000"),
+    "huge fraction": ("SELECT 0." + "1" * 3_000_000, "22003"),
+    "many nested comments": ("SELECT 1 /*" + "/**/" * 300_000 + "*/", "1"),
+    "many line comments": ("SELECT 'a'" + "--\n" * 1_000_000, "a"),
+    "many lines in a routine": ("DO $$BEGIN" + "--\n" * 1_000_000 + "PERFORM 1 / 0; END$$", "22012"),
     "full case mapping of a huge string": (
         "SELECT length(casefold(repeat('ẞ', 10000000) COLLATE pg_unicode_fast))",
         "20000000",
@@ -77,7 +92,7 @@ STATEMENTS = {
 }
 
 
-async def _longest_turn_s(sql: str, expected: str) -> float:
+async def _longest_turn_s(sql: str, expected: str | None) -> float:
     session = await new_session()
     for statement in SETUP:
         await session.execute(statement)
@@ -88,11 +103,11 @@ async def _longest_turn_s(sql: str, expected: str) -> float:
         await asyncio.sleep(0)
         longest_s = max(longest_s, time.thread_time() - began_s)
     result = running.result()
-    assert (result.error or result.rows[0][0]) == expected
+    assert (result.error or (result.rows[0][0] if result.rows else None)) == expected
     return longest_s
 
 
-def _check_turns(sql: str, expected: str) -> None:
+def _check_turns(sql: str, expected: str | None) -> None:
     gc.disable()  # The time of a collection depends on what other tests have left in memory.
     try:
         assert_fewer_steps(run_async(_longest_turn_s(sql, expected)), TURN_STEPS_MAX)
@@ -107,6 +122,19 @@ def test_statement_yields_to_the_event_loop_at_short_intervals(
     for limit in ("MOMENT_S", "LEASEHOLDER_S"):  # The slow matches must exceed these on any machine.
         monkeypatch.setattr(match_time, limit, 0.002)
     _check_turns(*STATEMENTS[name])
+
+
+@pytest.mark.parametrize("padding", ["--\n" * 500_000, ", 1" * 40_000], ids=["comments", "tokens"])
+def test_long_statement_is_audited_with_pauses(padding: str, capsys: pytest.CaptureFixture[str]) -> None:
+    _check_turns(f"CREATE TABLE u AS SELECT ARRAY[1{padding}] AS last_word", None)
+    assert regex.search(r"(?m)^audit: .*\] AS last_word$", capsys.readouterr().out)
+
+
+def test_leaseholder_counts_all_of_its_work_on_a_huge_value() -> None:
+    allowance = large_values.Allowance()
+    allowance.steps = large_values.UNPAUSED_STEPS_MAX
+    with pytest.raises(SqlError, match="too long for a leaseholder"):
+        allowance.spend(large_values.UNPAUSED_STEPS_MAX + 1)
 
 
 def test_search_that_outlasts_a_turn_moves_to_a_worker_thread(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -38,7 +38,7 @@ from txndb.sql.session.monitoring.audit import audit_line
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.running.past_rows import PastRows, historical_query
 from txndb.sql.session.session import Session
-from txndb.sql.session.shared.redaction import for_log
+from txndb.sql.session.shared.redaction import whole_for_log
 from txndb.sql.workers import concurrent_index
 from txndb.sql.workers.job_runner import attending, has_jobs, new_record, owner_of, run_or_follow, store_job
 
@@ -126,7 +126,9 @@ async def _ddl_in_block(
 async def _build_as_job(session: Session, node: ast.Statement, source: Source, wait_us: int) -> Result:
     """Run CREATE INDEX or REINDEX CONCURRENTLY. The job is stored in the transaction that adds the invalid index."""
     services = session.services
-    record = await new_record(services, JobType.SCHEMA_CHANGE, for_log(source.text), owner_of(session))
+    record = await new_record(
+        services, JobType.SCHEMA_CHANGE, await whole_for_log(source.text), owner_of(session)
+    )
     claim = services.jobs.claim(record)
 
     async def define(block: Block) -> DdlOutcome:
@@ -215,7 +217,7 @@ async def ddl_in(
                 session.transactions.before_commit = session.temporary.before_commit
         catalog_use.set_catalog(catalog, has_settled=True)
     if outcome.catalog is not None or c.has_changed_large_objects:
-        block.audited += (audit_line(session.context, source.text),)
+        block.audited += (await audit_line(session.context, source.text),)
     if fired is not None:
         await run_after_checks(fired)
     return outcome

@@ -111,9 +111,9 @@ class UtilityStatements:
                 error.position = node.pos
             raise
 
-    def log(self, session: Session, source: Source) -> None:
+    async def log(self, session: Session, source: Source) -> None:
         """Log a statement of any kind for `log_statement`."""
-        log_statement(session, source)
+        await log_statement(session, source)
 
     def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
         """Return the result columns of a utility statement for Describe, or None if it returns no rows."""
@@ -167,9 +167,10 @@ async def _as_superuser(
     if context.info.role_id != ROOT_ROLE_ID:
         async with context.using_newest_catalog(block) as catalog:
             context.info.acl_checker(catalog).must_be_superuser("run this statement")
+    line = await audit_line(context, source.text)
     result = await handler(session, node, source, params, block)
     if not result.tag.startswith("SHOW"):
-        session.services.statements.log(audit_line(context, source.text))
+        session.services.statements.log(line)
     return result
 
 

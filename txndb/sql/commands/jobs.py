@@ -102,6 +102,7 @@ async def control_job(
         may.must_be_superuser("control a backup or a restore")
     if not may.acts_for(job.owner.role_id):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, f"permission denied for job {job.id}")
+    line = await audit_line(session.context, source.text)
     changed = await set_status(services.kv, job.id, status, services.wall_us(), "job canceled by user")
     if changed is None:
         raise _no_such_job(job.id)
@@ -114,5 +115,5 @@ async def control_job(
         services.jobs.poll_soon()
     elif (claim := services.jobs.claims.get(job.id)) is not None:
         claim.interrupt()
-    services.statements.log(audit_line(session.context, source.text))
+    services.statements.log(line)
     return Result(tag)

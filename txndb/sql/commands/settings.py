@@ -174,7 +174,7 @@ async def alter_settings(
         session.services.disk_reserve.check(c, node, c.x.catalog, c.catalog)
         await attempt.settle(c.catalog)
         used.catalog_use.set_catalog(c.catalog)
-        used.audited += (audit_line(session.context, source.text),)
+        used.audited += (await audit_line(session.context, source.text),)
         return Result(tag)
 
     return await (session.transactions.autocommit(change) if block is None else change(block))

@@ -31,17 +31,17 @@ _DEFINITIONS: Final = (
 )
 
 
-def log_statement(session: Session, source: Source) -> None:
+async def log_statement(session: Session, source: Source) -> None:
     """Log the statement if the session's level includes it. Raise its syntax error instead, if it has one."""
     level = session.context.log_statement
     if level == "ddl" and session.services.plans.get(source.text) is not None:
         return  # Only queries and DML have plans, so this one need not be parsed.
     node = session.planner.node(source)
     if level == "all" or _LEVELS.index(level) >= _LEVELS.index(_lowest_level(session, node)):
-        text = source.text
+        texts = [source.text]
         if isinstance(node, ast.Execute) and (prepared := session.prepared.by_statement.get(node.name)):
-            text = f"{text}\n; {prepared.text}"
-        session.services.statements.log(audit_line(session.context, text, "log_statement"))
+            texts.append(prepared.text)
+        session.services.statements.log(await audit_line(session.context, *texts, label="log_statement"))
 
 
 def _lowest_level(session: Session, node: ast.Statement | None) -> str:

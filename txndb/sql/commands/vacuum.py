@@ -122,7 +122,7 @@ async def _purge_dropped(
             SqlState.READ_ONLY_SQL_TRANSACTION,
             "cannot execute VACUUM (PURGE_DROPPED) in a read-only transaction",
         )
-    services.statements.log(audit_line(session.context, source.text))
+    services.statements.log(await audit_line(session.context, source.text))
     await _collect_dropped(services)
     purged = await services.admin.purge_dropped(ignores_protection=ignores_protection)
     message = f"ranges whose dropped data was deleted: {purged.deleted_count}"

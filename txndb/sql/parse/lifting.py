@@ -41,13 +41,12 @@ class Lifting(Enum):
 
 
 _EXAMPLE_WIDTH: Final = 3
-_EXAMPLES: Final = {ord(STRING_MARK): "'x'", ord(INTEGER_MARK): "001", ord(NUMERIC_MARK): "1.5"}
 _STATEMENTS: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete)
 
 
 def confirm_lifting(shape: str) -> tuple[Lifting, ...]:
     """Parse an example of a shape, and return for each of its literals whether it may be lifted."""
-    example = shape.translate(_EXAMPLES)
+    example = shape.replace(STRING_MARK, "'x'").replace(INTEGER_MARK, "001").replace(NUMERIC_MARK, "1.5")
     lengths = [len(piece) + _EXAMPLE_WIDTH for piece in MARK.split(shape)[:-1]]
     positions = [end - _EXAMPLE_WIDTH + 1 for end in accumulate(lengths)]
     lifting = dict.fromkeys(positions, Lifting.NEVER)

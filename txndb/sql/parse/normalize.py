@@ -32,6 +32,8 @@ from txndb.text.lexical import SPACE
 
 UNSHORTENED_LITERALS_MAX: Final = 32
 """A statement with more literals probably has a list, whose length differs the next time."""
+SHAPE_CHARS_MAX: Final = 1024 * 1024
+"""A statement with a longer shape keeps its literals, because the search for its lists cannot be interrupted."""
 
 _MAY_BE_LIFTED: Final = re.compile(
     rf"{SPACE}*+(?:select|insert|update|delete|values|with|--|/\*)", re.IGNORECASE
@@ -86,7 +88,7 @@ def normalize(sql: str, lifting_of: Callable[[str], Sequence[Lifting]] = confirm
     if len(sql) >= limits.STATEMENT_TOKENS_MAX:
         check_length(sql)
     parts = split_literals(sql) if _MAY_BE_LIFTED.match(sql) else None
-    if parts is None or not 0 < len(parts[1]) < limits.PARAMETERS_MAX:
+    if parts is None or not 0 < len(parts[1]) < limits.PARAMETERS_MAX or len(parts[0]) > SHAPE_CHARS_MAX:
         return Normalized(sql, ())
     shape, literals = parts
     if len(literals) <= UNSHORTENED_LITERALS_MAX:

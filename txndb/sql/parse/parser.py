@@ -11,9 +11,9 @@ Invariants
 
 from __future__ import annotations
 
-import re
 from functools import cache, lru_cache
 from itertools import accumulate, pairwise
+from operator import attrgetter
 from typing import Any, Final, cast
 
 import msgspec
@@ -41,7 +41,6 @@ _OBJECTS: Final = words(
 )
 _UNSUPPORTED_GRANT_KINDS: Final = words("language large foreign parameter")
 _UNSUPPORTED_XML: Final = words("xmlelement xmlexists xmlforest xmlpi xmlroot xmltable")
-_ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
 
@@ -58,7 +57,7 @@ def parse(sql: str) -> list[ast.Statement]:
     """
     check_length(sql)
     tokens = tokenize(sql)
-    if _ATOMIC.search(sql):
+    if "ATOMIC" in map(attrgetter("kind"), tokens):
         tokens = _with_atomic_bodies(sql, tokens)
     statements: list[ast.Statement] = []
     first = 0
@@ -77,6 +76,7 @@ def _with_atomic_bodies(sql: str, tokens: list[Token]) -> list[Token]:
     made: list[Token] = []
     open_ends = 0
     for token in tokens:
+        yield_point()
         if not open_ends or token.kind == "EOF":
             open_ends = int(token.kind == "ATOMIC" and bool(made) and made[-1].kind == "BEGIN")
             made.append(token)

@@ -206,7 +206,7 @@ def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:
 
 def number(value: int | Decimal, pos: int) -> ast.Literal:
     """Make the literal for a number. Its kind is `integer` if it was written as an integer and fits a bigint."""
-    if isinstance(value, Decimal) and value.as_tuple().exponent == 0 and -(2**63) <= value < 2**63:
+    if isinstance(value, Decimal) and -(2**63) <= value < 2**63 and value.same_quantum(1):
         value = int(value)
     if isinstance(value, int):
         if -(2**63) <= value < 2**63:

@@ -16,18 +16,16 @@ import msgspec
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.precedence import number
+from txndb.sql.parse.runs import BOUNDED, NOT_CONTINUED, REPEATS_MAX, SIMPLE_STRING, TURN_CHARS, comment_end
 from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import (
-    CONTINUATION,
     IN_WORD,
     LINE_COMMENT,
     NUMBER,
     QUOTED_IDENTIFIER,
     SPACE,
-    STRING_PART,
     WORD,
-    block_comment_end,
     bracketed,
     code_start,
 )
@@ -51,20 +49,20 @@ class Literal(msgspec.Struct, frozen=True, gc=False):
     """The offset after its last character."""
 
 
-_AFTER_STRING: Final = rf"(?!{IN_WORD}|{CONTINUATION})"
+_ESCAPE_STRING: Final = rf"'(?>[^'\\]++|\\\\|''){BOUNDED}'{NOT_CONTINUED}"
 _AFTER_NUMBER: Final = rf"(?!{IN_WORD})(?!\.)"
 _PLAIN: Final = rf"""[^'"$0-9.;/\-{_MARKS}]*+"""
 _NO_LITERAL: Final = (
     rf"""{_PLAIN}(?>(?:"[^"{_MARKS}]*+"\.?+(?![0-9])|\.(?![0-9])|-(?!-)|/(?!\*)|[0-9$](?<={IN_WORD}.){IN_WORD}*+)"""
-    rf"{_PLAIN})*+"
+    rf"{_PLAIN}){BOUNDED}"
 )
 _NEXT: Final = DeferredPattern(
     rf"""({_NO_LITERAL})
     (?: ([0-9]{{1,9}}+){_AFTER_NUMBER}                                        # 2 small integer
-      | (?<!{IN_WORD})(?<![uU]&)({STRING_PART}){_AFTER_STRING}                # 3 string
+      | (?<!{IN_WORD})(?<![uU]&)({SIMPLE_STRING})(?!{IN_WORD})                # 3 string
       | (?<!{IN_WORD})(?<!\.)({NUMBER}){_AFTER_NUMBER}                        # 4 any other number
       | (;?+{SPACE}*+\Z)                                                      # 5 the end
-      | (?<=[eE])(?<!{IN_WORD}[eE])('(?>[^'\\]++|\\\\|'')*+'){_AFTER_STRING}  # 6 escape string, as libpq writes it
+      | (?<=[eE])(?<!{IN_WORD}[eE])({_ESCAPE_STRING})(?!{IN_WORD})            # 6 escape string, as libpq writes it
       | ({LINE_COMMENT}|/\*|;)                                                # 7 comment, or the end before one
     )""",
     re.VERBOSE,
@@ -85,13 +83,15 @@ _PLAIN_ENDS: Final = frozenset(("", ";", ")", ");"))
 def split_literals(sql: str) -> tuple[str, list[Literal]] | None:
     """Return the shape of a statement, without comments, and its literals in order.
 
-    Return None for a script, for a statement with too many literals, and where `_NEXT` does not match.
+    Return None for a script, for a statement with too many literals or too much text between two, and where `_NEXT`
+    does not match.
     """
     if "\0" in sql:
         return None  # The tokenizer rejects it, even in a string.
     pieces: list[str] = []
     literals: list[Literal] = []
     next_turn = limits.STATEMENT_TURN_STEPS
+    turn_end = TURN_CHARS
     tail_start = len(sql) - 2
     at = 0
     while match := _NEXT.match(sql, at):
@@ -99,6 +99,11 @@ def split_literals(sql: str) -> tuple[str, list[Literal]] | None:
         gap = match[1]
         start = at + len(gap)
         at = match.end()
+        if at >= turn_end:
+            turn_end = at + TURN_CHARS
+            yield_point(limits.STATEMENT_TURN_STEPS)
+            if len(gap) >= REPEATS_MAX:  # The pattern may have stopped in the middle of a word.
+                return None
         if group == 2:
             pieces.append(gap + INTEGER_MARK)
             literals.append(Literal("int4", int(match[2]), start + 1, at))
@@ -115,16 +120,18 @@ def split_literals(sql: str) -> tuple[str, list[Literal]] | None:
             pieces.append(gap[:-1] + STRING_MARK)
             value = match[6][1:-1].replace("\\\\", "\\").replace("''", "'")
             literals.append(Literal("unknown", value, start, at))
-        elif group == 5 or (match[7] == ";" and code_start(sql, at) == len(sql)):
+        elif group == 5 or (
+            match[7] == ";" and len(sql) - at <= TURN_CHARS and code_start(sql, at) == len(sql)
+        ):
             return "".join(pieces) + gap, literals
         elif match[7] == ";":
             return None
         else:
             pieces.append(gap + " ")
-            comment_end = block_comment_end(sql, start) if match[7] == "/*" else at
-            if comment_end is None:
+            end = comment_end(sql, start)
+            if end is None:
                 return None
-            at = comment_end
+            at = end
         if at >= tail_start and sql[at:] in _PLAIN_ENDS:
             return "".join(pieces) + sql[at:].removesuffix(";"), literals
         if len(pieces) >= next_turn:
@@ -151,11 +158,13 @@ def _typed_number(text: str) -> tuple[str, int | Decimal]:
     """Return the `kind` and the `value` of a number."""
     if len(text) < 19 and "." in text and text.replace(".", "").isdigit():
         return "numeric", Decimal(text)
+    if len(text) > 1000:
+        return "", 0
     try:
         value = Decimal(text)
     except InvalidOperation:  # The parser reports the overflow.
         return "", 0
-    if value.adjusted() > 1000 or len(text) > 1000:
+    if value.adjusted() > 1000:
         return "", 0
     if value in (2**31, 2**63):  # A minus sign gives these numbers a smaller type.
         return "", 0

@@ -18,24 +18,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from string import hexdigits
 from typing import Final, NamedTuple
 
 from txndb.errors import SqlError, sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
+from txndb.sql.parse import runs
 from txndb.sql.parse.keywords import KEYWORDS
-from txndb.sql.types.numeric import notation
+from txndb.sql.types.numeric import decimals, notation
 from txndb.text.lexical import (
     CONTINUATION,
     DOLLAR_QUOTE,
-    ESCAPE_STRING_PART,
+    LETTER,
     LETTER_OR_DIGIT,
     LINE_COMMENT,
     NUMBER,
     QUOTED_IDENTIFIER,
     SPACE,
-    SPACES_AND_LINE_COMMENTS,
     STRING_PART,
     WORD,
     block_comment_end,
@@ -54,13 +55,13 @@ class Token(NamedTuple):
 
 
 _MASTER: Final = re.compile(
-    rf"""{SPACES_AND_LINE_COMMENTS}(?:
+    rf"""{runs.SOME_SPACES}(?:
       ((?!(?:[eEbBxXnN]|[uU]&)'|[uU]&")  {WORD})       # 1 word
     | ([(),;\[\]])                                     # 2 punctuation
     | ({NUMBER})                                       # 3 number
-    | ({STRING_PART})(?!{CONTINUATION})                # 4 plain string in one part
-    | (?!""(?!"))({QUOTED_IDENTIFIER})                 # 5 quoted identifier
-    | \$([0-9]+)                                       # 6 parameter
+    | ({runs.SIMPLE_STRING})                           # 4 plain string in one part
+    | ({runs.SIMPLE_IDENTIFIER})                       # 5 quoted identifier
+    | \$([0-9]++)                                      # 6 parameter
     | (::|:=|:|\.\.|\.)                                # 7 dots and colons
     | ((?:[+*<>=~!@\#%^&|`?]|-(?!-)|/(?!\*)){{1,64}})  # 8 operator, bounded because each sign of a run rescans it
     | (\Z)                                             # 9 end
@@ -68,14 +69,10 @@ _MASTER: Final = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_WORD_RE: Final = re.compile(WORD)
+_LETTER_RE: Final = re.compile(LETTER)
 _JUNK_RE: Final = re.compile(LETTER_OR_DIGIT)
 _SPACE_RE: Final = re.compile(f"{SPACE}+")
 _LINE_COMMENT_RE: Final = re.compile(LINE_COMMENT)
-_CONTINUATION_RE: Final = re.compile(CONTINUATION)
-_STRING_PART_RE: Final = re.compile(STRING_PART)
-_ESCAPE_STRING_PART_RE: Final = re.compile(ESCAPE_STRING_PART)
-_QUOTED_IDENTIFIER_RE: Final = re.compile(QUOTED_IDENTIFIER)
 _DOLLAR_RE: Final = re.compile(DOLLAR_QUOTE)
 _PUNCTUATION: Final = {
     "(": "LPAR",
@@ -116,7 +113,7 @@ def fold(word: str) -> str:
     if word.isascii():
         word = word.lower()
     else:
-        word = "".join(c.lower() if c < "\x80" else c for c in word)
+        word = "".join(c.lower() if c < "\x80" else c for c in word[: IDENTIFIER_BYTES_MAX + 1])
     return truncate_identifier(word)
 
 
@@ -124,7 +121,7 @@ def truncate_identifier(name: str) -> str:
     """Cut a name at 63 bytes of UTF-8, never inside a character."""
     if len(name) <= 15:  # cannot exceed the limit whatever the characters are
         return name
-    encoded = name.encode("utf-8", "surrogatepass")
+    encoded = name[: IDENTIFIER_BYTES_MAX + 1].encode("utf-8", "surrogatepass")
     if len(encoded) <= IDENTIFIER_BYTES_MAX:
         return name
     return encoded[:IDENTIFIER_BYTES_MAX].decode("utf-8", "ignore")
@@ -143,11 +140,12 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = SqlState.
 
 _PLAIN_TOKENS: Final = re.compile(
     r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
-    rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}"
+    rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}(?=\s*+(?!-?\Z|--))"
 )
 """A pattern that skips at least 1,000 common tokens in one match, so that `check_length` can count quickly.
 
-It may count adjacent tokens as one, but never one token as two, so the count is a lower bound.
+It may count adjacent tokens as one, but never one token as two, so the count is a lower bound. It is applied to a
+piece of the text, and fails if the last token may go on beyond that piece.
 """
 
 
@@ -172,11 +170,11 @@ def check_length(sql: str) -> None:
         return
     at = 0
     for _ in range(0, limits.STATEMENT_TOKENS_MAX, 1000):
-        found = _PLAIN_TOKENS.match(sql, at)
+        found = _PLAIN_TOKENS.match(sql, at, at + 2 * runs.TURN_CHARS)
         if found is None:
             return
+        yield_point((found.end() - at) // runs.CHARS_PER_STEP)
         at = found.end()
-        yield_point(100)
     raise _too_many_tokens()
 
 
@@ -188,6 +186,7 @@ def tokenize(sql: str) -> list[Token]:
     tokens: list[Token] = []
     add = tokens.append
     turn = limits.STATEMENT_TURN_STEPS
+    turn_end = runs.TURN_CHARS
     match = _MASTER.match
     words = _WORDS
     at = 0
@@ -208,6 +207,9 @@ def tokenize(sql: str) -> list[Token]:
         group = found.lastindex
         assert group is not None
         start, end = found.span(group)
+        if end >= turn_end:
+            turn_end = end + runs.TURN_CHARS
+            yield_point(limits.STATEMENT_TURN_STEPS)
         if group == 1:
             text = found[1]
             known = words.get(text)
@@ -224,8 +226,8 @@ def tokenize(sql: str) -> list[Token]:
             return tokens
         elif group == 4:
             add(_string(sql, start, end))
-        elif group == 10 and (end := _skip_comment(sql, start)) > start:
-            pass
+        elif group == 10 and sql.startswith(("/*", "--"), start):
+            end = _skip_comment(sql, start)
         else:
             token = _uncommon_token(sql, group, start, end)
             add(token)
@@ -234,10 +236,7 @@ def tokenize(sql: str) -> list[Token]:
 
 
 def _skip_comment(sql: str, start: int) -> int:
-    """Return the end of the block comment at `start`, or `start` itself if no comment begins there."""
-    if not sql.startswith("/*", start):
-        return start
-    end = block_comment_end(sql, start)
+    end = runs.comment_end(sql, start)
     if end is None:
         raise near_error("unterminated /* comment", sql, start, len(sql))
     return end
@@ -252,17 +251,27 @@ def _string_parts(sql: str, start: int, what: str = "quoted string") -> tuple[li
 
     A string has several parts if quoted pieces are separated by a line break (PostgreSQL manual, 4.1.2.1).
     """
-    match = _ESCAPE_STRING_PART_RE.match if sql[start] in "eE" else _STRING_PART_RE.match
+    body = runs.ESCAPE_STRING_BODY if sql[start] in "eE" else runs.STRING_BODY
     parts = []
     at = sql.index("'", start)
-    while part := match(sql, at):
-        parts.append(part[0][1:-1])
-        separator = _CONTINUATION_RE.match(sql, part.end())
-        if separator is None:
-            return parts, part.end()
-        at = separator.end()
-        yield_point(1)
+    while end := runs.quoted_end(body, sql, at):
+        parts.append(sql[at + 1 : end - 1])
+        following = runs.next_string_part(sql, end)
+        if following is None:
+            return parts, end
+        at = following
     raise near_error(f"unterminated {what}", sql, start, len(sql))
+
+
+def _quoted_identifier(sql: str, start: int) -> tuple[str, int]:
+    """Scan a quoted identifier, and return its undecoded text and the offset after it."""
+    at = sql.index('"', start)
+    end = runs.quoted_end(runs.IDENTIFIER_BODY, sql, at)
+    if end is None:
+        raise near_error("unterminated quoted identifier", sql, start, len(sql))
+    if end == at + 2:
+        raise near_error("zero-length delimited identifier", sql, start, end)
+    return sql[at + 1 : end - 1], end
 
 
 def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
@@ -300,20 +309,24 @@ def _operator(text: str, start: int) -> Token:
 
 
 def _number(sql: str, text: str, start: int, end: int) -> Token:
-    if _WORD_RE.match(sql, end):  # It goes on in another notation, such as 0x1F or 1_000.
+    if _LETTER_RE.match(sql, end):  # It goes on in another notation, such as 0x1F or 1_000.
         whole = notation.NUMBER.match(sql, start, start + notation.LENGTH_MAX)
         assert whole is not None
         end = whole.end()
         if _JUNK_RE.match(sql, end):
             raise near_error("trailing junk after numeric literal", sql, start, end + 1)
         text = notation.decimal_text(whole[0])
+    if end - start > notation.LENGTH_MAX and decimals.has_too_many_digits(text):
+        raise sql_error(
+            SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format", position=start + 1
+        )
     if text.isdigit():
         return Token("INTEGER", text, start, end)
     return Token("NUMERIC", text, start, end)
 
 
 def _parameter(sql: str, digits: str, start: int, end: int) -> Token:
-    junk = _WORD_RE.match(sql, end)
+    junk = _LETTER_RE.match(sql, end)
     if junk is not None:
         raise near_error("trailing junk after parameter", sql, start, end + 1)
     if not 1 <= len(digits) <= 9 or not 0 < int(digits) <= 65_535:
@@ -326,11 +339,10 @@ def _special_string(sql: str, start: int) -> Token:
     first = sql[start]
     if sql.startswith(("'", "n'", "N'"), start):
         parts, end = _string_parts(sql, start)
-        return Token("STRING", "".join(parts).replace("''", "'"), start, end)
+        return Token("STRING", runs.undoubled("".join(parts), "'"), start, end)
     if first == '"':
-        if _QUOTED_IDENTIFIER_RE.match(sql, start):
-            raise near_error("zero-length delimited identifier", sql, start, start + 2)
-        raise near_error("unterminated quoted identifier", sql, start, len(sql))
+        name, end = _quoted_identifier(sql, start)
+        return Token("IDENT", truncate_identifier(runs.undoubled(name, '"')), start, end)
     if first == "$" and (tag := _DOLLAR_RE.match(sql, start)) is not None:
         close = sql.find(tag[0], tag.end())
         if close < 0:
@@ -364,9 +376,12 @@ def _escape_string(sql: str, start: int) -> Token:
             out += part[at : escape.start()].encode("utf-8", "surrogatepass")
             out += _unescape(sql, escape, start)
             at = escape.end()
+            yield_point()
+        yield_point(1 + len(part) // runs.CHARS_PER_STEP)
         out += part[at:].encode("utf-8", "surrogatepass")
     try:
         value = out.decode("utf-8", "surrogatepass")
+        yield_point(len(value) // runs.CHARS_PER_STEP)
         value = value.encode("utf-16", "surrogatepass").decode("utf-16")  # joins surrogate pairs
     except UnicodeDecodeError as error:
         raise sql_error(
@@ -408,26 +423,21 @@ def _unescape(sql: str, escape: re.Match[str], start: int) -> bytes:
 
 def _bit_string(sql: str, start: int) -> Token:
     """Scan a bit string, B'0101' or X'1f'. The value is binary digits in both cases."""
-    kind = "bit" if sql[start] in "bB" else "hexadecimal"
-    parts, end = _string_parts(sql, start, f"{kind} string literal")
+    is_binary = sql[start] in "bB"
+    parts, end = _string_parts(sql, start, f"{'bit' if is_binary else 'hexadecimal'} string literal")
     digits = "".join(parts)
-    if sql[start] in "bB":
-        for digit in digits:
-            if digit not in "01":
-                raise sql_error(
-                    SqlState.INVALID_TEXT_REPRESENTATION,
-                    f'"{digit}" is not a valid binary digit',
-                    position=start + 1,
-                )
-        return Token("BITSTRING", digits, start, end)
-    for digit in digits:
-        if digit not in "0123456789abcdefABCDEF":
+    bits = []
+    for at in range(0, len(digits), runs.TURN_CHARS):
+        piece = digits[at : at + runs.TURN_CHARS]
+        if rest := piece.lstrip("01" if is_binary else hexdigits):
             raise sql_error(
                 SqlState.INVALID_TEXT_REPRESENTATION,
-                f'"{digit}" is not a valid hexadecimal digit',
+                f'"{rest[0]}" is not a valid {"binary" if is_binary else "hexadecimal"} digit',
                 position=start + 1,
             )
-    return Token("BITSTRING", "".join(f"{int(d, 16):04b}" for d in digits), start, end)
+        bits.append(piece if is_binary else f"{int(piece, 16):0{4 * len(piece)}b}")
+        yield_point(len(piece) // runs.CHARS_PER_STEP)
+    return Token("BITSTRING", "".join(bits), start, end)
 
 
 _UNICODE_RE: Final = re.compile(r"\\(?:\\|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|)")
@@ -441,13 +451,12 @@ def _unicode_token(sql: str, start: int) -> Token:
     quote = sql[start + 2 : start + 3]
     if quote == "'":
         parts, end = _string_parts(sql, start)
-    elif name := _QUOTED_IDENTIFIER_RE.match(sql, start + 2):
-        parts = [name[0][1:-1]]
-        end = name.end()
+        text = "".join(parts)
     else:
-        raise near_error("unterminated quoted identifier", sql, start, len(sql))
+        text, end = _quoted_identifier(sql, start)
 
     def decode(escape: re.Match[str]) -> str:
+        yield_point()
         if escape[0] == "\\\\":
             return "\\"
         digits = escape[1] or escape[2]
@@ -463,11 +472,9 @@ def _unicode_token(sql: str, start: int) -> Token:
             raise sql_error(SqlState.SYNTAX_ERROR, "invalid Unicode escape value", position=start + 1)
         return chr(code)
 
-    value = _UNICODE_RE.sub(decode, "".join(parts).replace(quote * 2, quote))
+    value = _UNICODE_RE.sub(decode, runs.undoubled(text, quote))
     if quote == "'":
         return Token("STRING", value, start, end)
-    if not value:
-        raise near_error("zero-length delimited identifier", sql, start, end)
     return Token("IDENT", truncate_identifier(value), start, end)
 
 

@@ -87,7 +87,7 @@ class Utilities(Protocol):
     ) -> Result:
         """Run a utility statement. `block` is the current transaction, if any."""
 
-    def log(self, session: Session, source: Source) -> None:
+    async def log(self, session: Session, source: Source) -> None:
         """Log a statement of any kind, if the session's `log_statement` includes it."""
 
     def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
@@ -369,7 +369,7 @@ class Session:
             self.context.label_locks(block, source.text)
         try:
             if self.context.log_statement != "none":
-                self.utilities.log(self, source)
+                await self.utilities.log(self, source)
             if block is not None and block.state.has_failed:
                 self.check_allowed_after_failure(source)
             if portal is None:

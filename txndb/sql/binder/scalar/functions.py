@@ -61,7 +61,6 @@ from txndb.sql.plan.expr import (
     columns_of,
     is_volatile,
 )
-from txndb.sql.types import bits
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -124,7 +123,7 @@ def literal(node: ast.Literal) -> Expr:
             return Untyped(UNKNOWN, value, node.pos, node.is_national)
         case "null":
             return Const(UNKNOWN, None)
-    return Const(BIT, bits.parse(str(node.value)))
+    return Const(BIT, value)  # The tokenizer has checked the digits.
 
 
 def negative_literal(node: ast.Literal) -> Expr | None:

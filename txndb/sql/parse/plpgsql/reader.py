@@ -7,13 +7,13 @@ the SQL parser. Positions are relative to the body.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.errors.sqlstate import SqlState
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.plpgsql import tree as pl
@@ -31,6 +31,19 @@ def _tokens(text: str) -> list[Token]:
     return [Token("DOTS", "..", t.start, t.start + 2) if t.start in dots else t for t in tokenize(apart)]
 
 
+def _line_numbers(text: str, tokens: list[Token]) -> list[int]:
+    """Return the number of the line on which each token begins."""
+    numbers = []
+    number = 1
+    at = 0
+    for token in tokens:
+        yield_point()
+        number += text.count("\n", at, token.start)
+        numbers.append(number)
+        at = token.start
+    return numbers
+
+
 class TokenStream:
     """A cursor over the tokens of one routine body."""
 
@@ -44,7 +57,7 @@ class TokenStream:
 
         Each block works on a copy, so that its declarations end with it.
         """
-        self._breaks = [found.start() for found in re.finditer("\n", text)]
+        self._lines = _line_numbers(text, self.tokens)
 
     # --- tokens
 
@@ -57,7 +70,7 @@ class TokenStream:
         return self.text[token.start : token.end].lower()
 
     def line(self) -> int:
-        return bisect_left(self._breaks, self.token().start) + 1
+        return self._lines[min(self.at, len(self.tokens) - 1)]
 
     def take(self, *words: str) -> str:
         """Consume and return the next word if it is one of `words`. Otherwise return an empty string."""

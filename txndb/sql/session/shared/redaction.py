@@ -1,15 +1,21 @@
 """Removes constants and secrets from statement text before it is logged or shown to other sessions.
 
-This uses regular expressions instead of the SQL tokenizer, because the text may be truncated or invalid.
+This uses regular expressions instead of the SQL tokenizer, because the text may be truncated or invalid. They cannot be
+interrupted, so callers either cut the text first, or use `whole_for_log`.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from txndb.sql.bridge import interruptible, yield_point
+from txndb.sql.parse.runs import CHARS_PER_STEP
+from txndb.sql.parse.tokens import tokenize
 from txndb.text.deferred_pattern import DeferredPattern
-from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces, without_comments
+from txndb.text.lexical import QUOTED_OR_COMMENT, SPACE, WORD, Piece, find_pieces
 
 _NUMBER: Final = r"0[xXoObB][0-9a-fA-F_]++|[0-9][0-9._]*+(?:[eE][-+]?[0-9_]++)?"
 _PIECE: Final = DeferredPattern(rf"{QUOTED_OR_COMMENT}|(?P<number>{_NUMBER})|\$[0-9]++|{WORD}|{SPACE}++|.")
@@ -31,6 +37,8 @@ _PLAIN_QUERY: Final = DeferredPattern(
     re.IGNORECASE | re.ASCII,
 )
 """A query or DML statement that has no constant or comment, as most have after normalization."""
+UNINTERRUPTED_CHARS_MAX: Final = 8192
+_TOKEN_CHARS_MAX: Final = 256
 FOLDED_CHARS_MAX: Final = 200_000
 _FOLDED: Final = "/*, ... */"
 _PARAMETER: Final = DeferredPattern(r"(?<![\w$])\$[0-9]+")
@@ -53,27 +61,65 @@ def _printable(line: str) -> str:
     return line if line.isprintable() else "".join(c if c.isprintable() else "?" for c in line)
 
 
-def _mask_constants(text: str) -> str:
-    pieces = ("?" if piece.kind in _HIDDEN else piece.text for piece in find_pieces(_PIECE.compiled, text))
+def _mask_constants(text: str, pause: Callable[[int], None], *, comment: str = "?") -> str:
+    masks: dict[str | None, str] = {"string": "?", "number": "?", "unclosed": "?", "comment": comment}
+    pieces = []
+    for piece in find_pieces(_PIECE.compiled, text):
+        pieces.append(masks.get(piece.kind, piece.text))
+        pause(1)
     return " ".join("".join(pieces).split())
 
 
-def for_log(text: str) -> str:
+def for_log(text: str, pause: Callable[[int], None] = lambda steps: None) -> str:
     """Return the text as one line without constants, comments or control characters."""
-    line = _mask_constants(text)
-    is_role_statement = _ROLE_STATEMENT.search(line)
-    is_backup_statement = _BACKUP_STATEMENT.search(line)
-    if (
-        is_role_statement or is_backup_statement
-    ):  # A masked comment before a secret would pass for the masked secret.
-        line = _mask_constants(without_comments(text))
+    line = _mask_constants(text, pause)
+
+    def has(pattern: DeferredPattern) -> bool:
+        pause(len(line) // CHARS_PER_STEP)
+        return pattern.search(line) is not None
+
+    is_role_statement = has(_ROLE_STATEMENT)
+    is_backup_statement = has(_BACKUP_STATEMENT)
+    if is_role_statement or is_backup_statement:
+        # A masked comment before a secret would pass for the masked secret.
+        line = _mask_constants(text, pause, comment=" ")
     if is_role_statement:
         line = _MISQUOTED.sub(r"\1 ?", line)
     if is_backup_statement:
         line = _BACKUP_SECRET.sub(r"\1 ?", line)
-    if _SUBSCRIPTION_STATEMENT.search(line):
+    if has(_SUBSCRIPTION_STATEMENT):
         line = _MISQUOTED_CONNECTION.sub(r"\1 ?", line)
-    return _printable(line)
+    pieces = []
+    for at in range(0, len(line), UNINTERRUPTED_CHARS_MAX):
+        pieces.append(_printable(line[at : at + UNINTERRUPTED_CHARS_MAX]))
+        pause(UNINTERRUPTED_CHARS_MAX // CHARS_PER_STEP)
+    return "".join(pieces)
+
+
+def _with_short_tokens(sql: str) -> str:
+    """Replace each long token by a short one that is logged with the same meaning, and adjacent comments by one."""
+    pieces = []
+    at = 0
+    for token in tokenize(sql):
+        yield_point()
+        gap = sql[at : token.start]
+        pieces.append(" /**/ " if "-" in gap or "/" in gap else gap[:1])
+        if token.end - token.start <= _TOKEN_CHARS_MAX:
+            pieces.append(sql[token.start : token.end])
+        elif token.kind == "IDENT":
+            pieces.append(' "' + token.value.replace('"', '""') + '" ')
+        else:
+            pieces.append(" '' ")
+        at = token.end
+    return "".join(pieces)
+
+
+async def whole_for_log(sql: str) -> str:
+    """Like `for_log`, for a statement of any length that has been parsed. Other tasks may run meanwhile."""
+    if len(sql) <= UNINTERRUPTED_CHARS_MAX:
+        return for_log(sql)
+    shortened = await interruptible(partial(_with_short_tokens, sql))
+    return await interruptible(partial(for_log, shortened, yield_point))
 
 
 def with_short_lists(text: str) -> str:

@@ -121,21 +121,26 @@ def parse_numeric(text: str) -> Decimal:
                 SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type numeric: "{text}"'
             )
         return NAN if word == "nan" else Decimal(word)
-    if len(match[1].lstrip("+-0.")) > 2 * (DIGITS_BEFORE_POINT_MAX + SCALE_MAX):
-        overflow()  # Converting it first would take ten bytes for each digit.
+    if has_too_many_digits(match[1]):
+        overflow()
     try:
         return normalize(Decimal(match[1]))
     except InvalidOperation:  # the exponent alone has too many digits
         overflow()
 
 
+def has_too_many_digits(text: str) -> bool:
+    """Return whether a number is far too long. Converting it to find out would take ten bytes for each digit."""
+    return len(text.lstrip("+-0.")) > 2 * (DIGITS_BEFORE_POINT_MAX + SCALE_MAX)
+
+
 def normalize(value: Decimal) -> Decimal:
     """Give a Decimal an exponent of at most 0 and no negative zero (invariant 1)."""
     if not value.is_finite():
         return value
-    exponent = value.as_tuple().exponent
     if value.adjusted() >= DIGITS_BEFORE_POINT_MAX and value:
         overflow()
+    exponent = value.as_tuple().exponent
     if isinstance(exponent, int) and (exponent > 0 or exponent < -SCALE_MAX):
         value = _quantize(value, quantum(0 if exponent > 0 else SCALE_MAX), ROUND_HALF_UP, _EXACT)
     return value if value else value.copy_abs()
