@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from tests.support.sql.harness import Database, run_async
+from txndb.sql.executor import codegen
 from txndb.sql.executor.context import PAUSE_ROWS
 
 ROWS = 12 * PAUSE_ROWS
@@ -63,3 +64,12 @@ def test_repeated_empty_scans_yield_to_the_event_loop() -> None:
         return (await turns_during(sql, "CREATE TABLE empty (a int)"))[0]
 
     assert run_async(run()) >= 20
+
+
+@pytest.mark.parametrize(("comparison", "count"), [("= ANY", 20), ("<> ALL", 80)])
+def test_constant_array_is_not_searched_for_each_row(
+    comparison: str, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(codegen, "_quantified")
+    sql = f"SELECT count(*) FROM generate_series(1, 100) g WHERE g {comparison} (ARRAY{list(range(1, 21))})"
+    assert run_async(turns_during(sql))[1] == [(count,)]

@@ -529,15 +529,17 @@ class Codegen:
         left = expr.left.type
         alike = left.oid == expr.array.type.element or {left.oid, expr.array.type.element} <= {*INTEGER_OIDS}
         if (
-            expr.name == "="
-            and not expr.all
+            expr.name == ("<>" if expr.all else "=")
             and alike
             and not left.is_nondeterministic
             and (left.oid in INTEGER_OIDS or left.oid in _PLAIN_OIDS)
         ):
-            if self.repeats and is_invariant(expr.array):
+            if self.repeats and all(
+                isinstance(node, MakeArray) or _is_fixed(node) for node in walk(expr.array)
+            ):
                 value = self.value(expr.left)
-                return f"{self._once(f'{self.bind(_member_test)}({self.value(expr.array)})')}({value})"
+                test = self._once(f"{self.bind(_member_test)}({self.value(expr.array)}, {expr.all!r})")
+                return f"{test}({value})"
         if is_unbounded(left):
             require_yield_points()
         return (
@@ -674,9 +676,12 @@ def cannot_fail(cast: Call) -> bool:
 def is_invariant(expr: Expr) -> bool:
     """Whether a small expression has the same value for all rows, and computing it has no effect but an error."""
     nodes = list(islice(walk(expr), SMALL_NODES + 1)) if not isinstance(expr, Col) else [expr]
-    return len(nodes) <= SMALL_NODES and all(
-        isinstance(node, Const | Param) or (isinstance(node, Call) and _is_pure(node)) for node in nodes
-    )
+    return len(nodes) <= SMALL_NODES and all(map(_is_fixed, nodes))
+
+
+def _is_fixed(node: Expr) -> bool:
+    """Whether a node has the same value for all rows if its arguments do."""
+    return isinstance(node, Const | Param) or (isinstance(node, Call) and _is_pure(node))
 
 
 def _is_pure(call: Call) -> bool:
@@ -816,13 +821,15 @@ def _quantified(
     return None if unknown else every
 
 
-def _member_test(array: list[Datum] | None) -> Callable[[Datum], bool | None]:
-    """Return a function that evaluates `value = ANY (array)` by a lookup in a set, with SQL's rules for NULL."""
+def _member_test(array: list[Datum] | None, is_negated: bool) -> Callable[[Datum], bool | None]:
+    """Return a function that evaluates `value = ANY (array)` or its negation, `value <> ALL (array)`, by a lookup in a
+    set, with SQL's rules for NULL."""
     members = set(elements(array or []))
-    absent = None if array is None or None in members else False
+    present = not is_negated
+    absent = None if array is None or None in members else is_negated
     if not members:
         return lambda _: absent
-    return lambda value: None if value is None else value in members or absent
+    return lambda value: None if value is None else present if value in members else absent
 
 
 def _subscript(base: Datum, index: int | None, origin: int) -> Datum:
