@@ -16,7 +16,7 @@ are reproducible.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from functools import partial
 from types import coroutine
 from typing import Any, TypeVar, cast
@@ -92,6 +92,16 @@ def yield_point(steps: int = 1) -> None:
         if current.steps >= current.next_turn:
             current.next_turn = current.steps + STATEMENT_TURN_STEPS
             _switch_to_parent(None)  # This is what asyncio.sleep(0) yields.
+
+
+def popped(stack: list[T]) -> Iterator[T]:
+    """Pop the items of a stack until it is empty, for a walk over a tree. Only a large tree has yield points."""
+    while True:
+        for _ in range(STATEMENT_TURN_STEPS):
+            if not stack:
+                return
+            yield stack.pop()
+        yield_point(STATEMENT_TURN_STEPS)
 
 
 def steps_taken() -> int:

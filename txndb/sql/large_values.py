@@ -11,10 +11,10 @@ A loop over the parts of a value calls `pause`, usually through `paced` or `Prog
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Sized
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence, Sized
 from contextvars import ContextVar
 from enum import Enum, auto
-from functools import lru_cache, wraps
+from functools import lru_cache, partial, wraps
 from heapq import merge
 from itertools import chain, islice
 from math import inf
@@ -25,7 +25,7 @@ from txndb.errors import sql_error
 from txndb.errors.sqlstate import SqlState
 from txndb.memory.budget import SMALL_BYTES, MemoryKind, Reservation
 from txndb.resources.limits import STATEMENT_TURN_STEPS
-from txndb.sql.bridge import CannotWaitError, is_bridged, yield_point
+from txndb.sql.bridge import CannotWaitError, interruptible, is_bridged, yield_point
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -176,12 +176,27 @@ def _paced(parts: Iterable[T], tracked_until_the_end: object) -> Iterator[T]:
     yield from chain.from_iterable(_chunks(parts))
 
 
-def paced_sort(parts: Collection[T], key: Callable[[T], Any]) -> list[T]:
+def paced_sort(parts: Collection[T], key: Any = None) -> list[T]:
     """Like `sorted`, with pauses."""
     if len(parts) <= SORTED_PARTS:
         return sorted(parts, key=key)
     runs = [sorted(chunk, key=key) for chunk in _chunks(parts, SORTED_PARTS)]
     return list(chain.from_iterable(_chunks(merge(*runs, key=key))))
+
+
+def has_many_parts(values: Sequence[Any]) -> bool:
+    """Return whether there are many values, or one of them is an array that may have many elements."""
+    if len(values) > 4 * CHUNK_PARTS:
+        return True
+    for value in values:
+        if isinstance(value, list) and value and (len(value) > 4 * CHUNK_PARTS or isinstance(value[0], list)):
+            return True
+    return False
+
+
+async def paced_call(function: Callable[[Any], T], values: Sequence[Any]) -> T:
+    """Return `function(values)`. If they have many parts, it runs on a greenlet, so that its pauses take effect."""
+    return await interruptible(partial(function, values)) if has_many_parts(values) else function(values)
 
 
 def joined(separator: AnyStr, parts: Iterable[AnyStr]) -> AnyStr:

@@ -27,10 +27,13 @@ SETUP = (
     "INSERT INTO t SELECT g, repeat('a', 22) || '!' FROM generate_series(1, 16) g",
     "CREATE TABLE wide AS SELECT repeat(md5(g::text), 1000) AS w FROM generate_series(1, 30) g",
     "CREATE TABLE huge AS SELECT repeat(md5('x'), 100000) AS w",
+    "CREATE TABLE hashed (k int PRIMARY KEY) PARTITION BY HASH (k)",
+    "CREATE TABLE hashed_0 PARTITION OF hashed FOR VALUES WITH (MODULUS 1, REMAINDER 0)",
     "LISTEN c",
     "SELECT lo_create(7)",
     "SELECT to_tsvector('english', 'words')",  # Otherwise the first test to need a stemmer would time its import.
 )
+KEYS = ",".join(map(str, range(30_000)))
 SLOW = r"w ~ '^(a|aa)+\1$'"
 WORDS = "string_agg('word' || translate(g::text, '0123456789', 'abcdefghij'), ' ')"
 
@@ -85,6 +88,11 @@ STATEMENTS = {
     "many nested comments": ("SELECT 1 /*" + "/**/" * 300_000 + "*/", "1"),
     "many line comments": ("SELECT 'a'" + "--\n" * 1_000_000, "a"),
     "many lines in a routine": ("DO $$BEGIN" + "--\n" * 1_000_000 + "PERFORM 1 / 0; END$$", "22012"),
+    "long list of keys": (f"DELETE FROM t WHERE k IN ({KEYS}) AND w = $$$$", None),
+    "long list in a view": (f"CREATE VIEW v AS SELECT k IN ({KEYS}) FROM t", None),
+    "long array of keys": (f"DELETE FROM t WHERE k = ANY ('{{{','.join([KEYS] * 8)}}}')", None),
+    "long array of partition keys": (f"SELECT count(*) FROM hashed WHERE k = ANY ('{{{KEYS}}}')", "0"),
+    "many statements in a routine": ("DO $$DECLARE a int; BEGIN RETURN; " + "a := 1;" * 4000 + "END$$", None),
     "full case mapping of a huge string": (
         "SELECT length(casefold(repeat('ẞ', 10000000) COLLATE pg_unicode_fast))",
         "20000000",

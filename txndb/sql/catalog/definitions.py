@@ -29,6 +29,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from txndb.errors import StoreError
+from txndb.sql.bridge import popped
 from txndb.sql.catalog.oids import oid_of
 from txndb.sql.functions.extensions import EXTENSIONS, EXTENSIONS_BY_ID
 from txndb.sql.types.core import USER_TYPES, type_extension, type_owner
@@ -134,8 +135,8 @@ def renumbered_oid(oid: int, new_id: Callable[[int], int]) -> int:
 def nodes_of(tree: Node) -> Iterator[Node]:
     """Yield all nodes of a tree, parents first."""
     stack = [tree]
-    while stack:
-        yield (one := stack.pop())
+    for one in popped(stack):
+        yield one
         stack += [field for field in reversed(one.fields) if isinstance(field, Node)]
 
 

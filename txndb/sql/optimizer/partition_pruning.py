@@ -15,6 +15,7 @@ from txndb.errors import ConcurrentUpdateError
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
+from txndb.sql.large_values import paced
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
@@ -102,10 +103,10 @@ class Pruning:
             case IsTest(test="NULL", negated=False) if condition.arg == key:
                 return lambda _: {partition_bounds.find((None,))}
             case InList() if all(
-                _compares_key(key, condition.arg, item, item.type) for item in condition.items
+                _compares_key(key, condition.arg, item, item.type) for item in paced(condition.items)
             ):
                 return _disjunction_test(
-                    [self._comparison_test(partition_bounds, "=", item) for item in condition.items]
+                    [self._comparison_test(partition_bounds, "=", item) for item in paced(condition.items)]
                 )
             case Quantified(name="=", all=False, array=array) if _compares_key(
                 key, condition.left, array, element_of(array.type)
@@ -113,7 +114,7 @@ class Pruning:
                 slot = self._add_value(array)
                 return lambda values: {
                     partition_id
-                    for operand in _elements(values[slot])
+                    for operand in paced(_elements(values[slot]))
                     for partition_id in partition_bounds.may_hold("=", operand)
                 }
         for operator, value in _key_comparisons(key, condition):
@@ -132,7 +133,7 @@ def _elements(array: Datum) -> list[Datum]:
 
 def _disjunction_test(tests: Sequence[Test | None]) -> Test | None:
     return (
-        (lambda values: {partition_id for test in tests if test for partition_id in test(values)})
+        (lambda values: {partition_id for test in paced(tests) if test for partition_id in test(values)})
         if all(tests)
         else None
     )

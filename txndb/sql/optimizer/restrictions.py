@@ -12,6 +12,7 @@ import msgspec
 
 from txndb.primitives.datum import Datum
 from txndb.primitives.kinds import Kind
+from txndb.sql.large_values import paced
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound
@@ -136,7 +137,7 @@ class RestrictionFinder:
                     condition.fn, RoutineCall
                 ):
                     yield from _prefix_range(column, value, condition)
-            case InList() if column := self._compared_column(condition.arg, condition.items):
+            case InList() if column := self._compared_column(condition.arg, paced(condition.items)):
                 yield Restriction(column, RestrictionKind.LIST, condition.items, condition)
             case Quantified(name="=", all=False, array=array) if self._is_value(array):
                 if column := self._compared_column(

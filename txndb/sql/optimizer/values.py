@@ -14,6 +14,7 @@ import msgspec
 
 from txndb.errors import InternalError, TxndbError
 from txndb.primitives.datum import Datum
+from txndb.sql.large_values import paced
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
@@ -50,7 +51,7 @@ def evaluator(expr: Expr) -> Evaluate | None:
 
 def all_evaluators(exprs: Sequence[Expr]) -> list[Evaluate] | None:
     """Return the `evaluator` of each expression, or None if one has none."""
-    evaluators = [evaluate for expr in exprs if (evaluate := evaluator(expr))]
+    evaluators = [evaluate for expr in paced(exprs) if (evaluate := evaluator(expr))]
     return evaluators if len(evaluators) == len(exprs) else None
 
 

@@ -22,7 +22,6 @@ from itertools import accumulate
 from typing import Final, TypeVar
 
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
 from txndb.sql.parse.parser import parse_with_constants
 from txndb.sql.parse.shapes import INTEGER_MARK, MARK, NUMERIC_MARK, STRING_MARK
@@ -83,7 +82,6 @@ def _judge_literals(tree: ast.Statement) -> Iterator[tuple[ast.Literal, Lifting]
 
 def _nodes_of_type(type_: type[N], tree: object) -> Iterator[N]:
     for node in nodes_in(tree):
-        yield_point()
         if isinstance(node, type_):
             yield node
 

@@ -8,6 +8,8 @@ from typing import TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from txndb.sql.bridge import popped
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 
 N = TypeVar("N")
@@ -16,8 +18,7 @@ N = TypeVar("N")
 def nodes_in(tree: object) -> Iterator[ast.Node]:
     """Yield all nodes of a syntax tree, or of a tuple of trees, each parent before its children."""
     stack = [tree]
-    while stack:
-        node = stack.pop()
+    for node in popped(stack):
         if isinstance(node, tuple):
             stack.extend(reversed(node))
         elif isinstance(node, ast.Node):
@@ -28,7 +29,7 @@ def nodes_in(tree: object) -> Iterator[ast.Node]:
 def transform_tree(tree: N, change: Callable[[ast.Node], ast.Node]) -> N:
     """Return a copy of the tree with `change` applied to each node, from the top down."""
     if isinstance(tree, tuple):
-        return cast(N, tuple(transform_tree(item, change) for item in tree))
+        return cast(N, tuple(transform_tree(item, change) for item in paced(tree)))
     if not isinstance(tree, ast.Node):
         return tree
     node = change(tree)

@@ -429,6 +429,9 @@ class WindowCall(Expr, frozen=True):
         )
 
 
+_LEAVES: Final = (Col, Const, Param)
+
+
 def walk(expr: Expr) -> Iterator[Expr]:
     """Yield the expression and all its subexpressions."""
     stack = [expr]
@@ -462,12 +465,14 @@ def columns_of(expr: Expr) -> dict[int, Col]:
     """The columns an expression refers to, by id, in order of appearance."""
     if type(expr) is Col:
         return {expr.id: expr}
+    if type(expr) in _LEAVES:
+        return {}
     return {node.id: node for node in walk(expr) if isinstance(node, Col)}
 
 
 def is_volatile(expr: Expr) -> bool:
     """Return whether the expression calls a volatile function, so that two evaluations may give different values."""
-    return type(expr) is not Col and any(
+    return type(expr) not in _LEAVES and any(
         isinstance(node, Call) and node.volatility == "v" for node in walk(expr)
     )
 

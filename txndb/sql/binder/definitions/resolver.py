@@ -31,6 +31,7 @@ from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.rowtypes import attributes_of, fields_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import EXTENSIONS_BY_ID
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.walk import transform_tree
@@ -195,7 +196,7 @@ class Resolver:
 
     def _store(self, syntax: Any) -> Value:
         if isinstance(syntax, tuple):
-            return list_node([stored for item in syntax for stored in self._items(item)])
+            return list_node([stored for item in paced(syntax) for stored in self._items(item)])
         if not isinstance(syntax, ast.Node):
             return syntax  # type: ignore[no-any-return]
         if syntax.pos in self.duplicates:

@@ -25,6 +25,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc, Descriptor, FunctionDesc, 
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
@@ -170,7 +171,7 @@ class Restorer:
         return arg.kind == "constant" and arg.fields[0].fields[0] in (oid, domain and domain.base_oid)
 
     def _list(self, *items: Value) -> tuple[Any, ...]:
-        return tuple(map(self._load, items))
+        return tuple(map(self._load, paced(items)))
 
     def _using(self, *equalities: Value) -> ast.Expr:
         found = self._list(*equalities) or (ast.Literal("boolean", True),)

@@ -32,6 +32,7 @@ from txndb.sql.binder.scalar.windows import add_windows, named_windows
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.definitions import Node
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.parse.walk import nodes_in
@@ -203,7 +204,7 @@ class QueryBinder:
                     SqlState.SYNTAX_ERROR, "VALUES lists must all be the same length", position=row[0].pos
                 )
         for i in range(width):
-            places = [start_of(row[min(i, len(row) - 1)]) for row in body.rows]
+            places = [start_of(row[min(i, len(row) - 1)]) for row in paced(body.rows)]
             column = unify(self.st, [row[i] for row in rows], "VALUES", positions=places)
             for cells, value in zip(rows, column, strict=True):
                 cells[i] = value

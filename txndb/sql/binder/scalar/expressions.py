@@ -58,13 +58,14 @@ from txndb.sql.binder.scalar.user_aggregates import as_aggregate
 from txndb.sql.binder.scalar.void_params import without_void_params
 from txndb.sql.binder.scalar.windows import Windows, bind_call
 from txndb.sql.binder.scope import BindContext, Scope, Subquery
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import popped, yield_point
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.comparison import PATTERN_SYMBOLS
 from txndb.sql.functions.hstore import POPULATING
 from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import ORDERED_SETS, SPECIAL_FORMS, WINDOW_FUNCTIONS
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.plan.expr import (
@@ -974,7 +975,9 @@ class ExprBinder:
         return fns.make_aggregate(self.st, node, args, condition, order)
 
     def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Expr]:
-        return unify(self.st, [self.bind(n) for n in nodes], what, positions=[start_of(n) for n in nodes])
+        return unify(
+            self.st, [self.bind(n) for n in nodes], what, positions=[start_of(n) for n in paced(nodes)]
+        )
 
     def _grouping(self, node: ast.FunctionCall) -> Expr:
         if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
@@ -1033,8 +1036,7 @@ def start_of(node: ast.Expr) -> int:
     """Return the position at which an expression begins. An operator's own `pos` is that of its symbol."""
     found = [node.pos]
     stack: list[object] = [node]
-    while stack:
-        item = stack.pop()
+    for item in popped(stack):
         if isinstance(item, tuple):
             stack.extend(item)
         elif isinstance(item, ast.Expr):

@@ -45,6 +45,7 @@ from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.lookup import missing, resolve_constructor, resolve_set
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.functions.tablefunc import crosstab
+from txndb.sql.large_values import paced
 from txndb.sql.parse import ast
 from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
 from txndb.sql.plan.expr import (
@@ -290,7 +291,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
     """
     if arg.type.category == "S":
         items = _with_nationals(st, items, lambda types: common_type([arg.type, *types], "IN"))
-    constants = [item for item in items if not columns_of(item)]
+    constants = [item for item in paced(items) if not columns_of(item)]
     if len(constants) < 2:
         return (), items
     if arg.type.oid == UNKNOWN.oid and all(item.type.oid == UNKNOWN.oid for item in constants):
@@ -300,7 +301,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
             target = common_type([arg.type, *(item.type for item in constants)], "IN").base
         except SqlError:
             return (), items  # "=" will report which types do not compare
-    others = [item for item in items if columns_of(item)]
+    others = [item for item in paced(items) if columns_of(item)]
     # Integers of all widths have one representation, and a cast for each item would make a long list slow to compile.
     skips_casts = len(constants) > UNPADDED_ITEMS_MAX and target.oid in INTEGER_OIDS
     constants = [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import chain, islice
 from typing import Final, cast
 
 from txndb.encoding.keys import index_span_of
@@ -192,10 +191,10 @@ class RowsCompiler:
         def read_entries(access: KeyAccess) -> Steps[Rows]:
             if bounds.is_single:
                 key = bounds.key((), access.params, access.env)
-                keys = [] if key is None else [key]
+                keys: list[bytes] | None = [] if key is None else [key]
             else:
-                keys = list(islice(chain.from_iterable(bounds.keys((), access, scan.reverse)), KEYS_MAX + 1))
-            if len(keys) > KEYS_MAX:
+                keys = bounds.few_keys(access, scan.reverse, KEYS_MAX)
+            if keys is None:
                 raise NeedsExecutorError
             values = (yield from access.read(keys, index)) if keys else []
             return scan.entries.page(access, join_rows(list(filter(None, values))))

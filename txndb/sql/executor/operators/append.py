@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, with_batch
+from txndb.sql.large_values import paced_call
 from txndb.sql.plan.physical import PartitionPruning
 
 
@@ -21,8 +22,8 @@ class Append(Operator):
         if self.pruning is None:
             return self.children.values()
         values = await x.call(self.values, ())
-        self.pruning.refuse_moved(values)
-        return [self.children[one] for one in self.pruning.partitions(values)]
+        await paced_call(self.pruning.refuse_moved, values)
+        return [self.children[one] for one in await paced_call(self.pruning.partitions, values)]
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = []

@@ -242,7 +242,7 @@ class SpanScan(Operator):
                 yield rows
 
     async def _points(self, x: ExecContext, outer: Row) -> AsyncIterator[Rows]:
-        for keys in self.bounds.keys(outer, x, self.reverse):
+        async for keys in self.bounds.keys(outer, x, self.reverse):
             async for entries in self.entries.rows(x, keys):
                 yield entries
 

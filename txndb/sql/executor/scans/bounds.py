@@ -31,6 +31,7 @@ from txndb.primitives.datum import Datum
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, Bindings, ExecContext
 from txndb.sql.executor.table import IndexCodec
+from txndb.sql.large_values import has_many_parts, paced, paced_call, paced_sort
 from txndb.sql.plan.physical import OPEN_BOUND, IndexScan, KeyPartKind
 from txndb.sql.types import EvalContext
 from txndb.sql.types.context import SEQUENTIAL, ScanTarget
@@ -92,9 +93,17 @@ class BoundsCode:
         values = self.values(row, p, ctx)
         return None if None in values else self.encode(values)
 
-    def keys(self, row: Row, x: Bindings, reverse: bool = False) -> Iterator[list[bytes]]:
+    def few_keys(self, x: Bindings, reverse: bool, count_max: int) -> list[bytes] | None:
+        """Return the keys of a point read in index order, or None if they may be more than `count_max`."""
+        values = self.values((), x.params, x.env)
+        if has_many_parts(values):
+            return None
+        keys = list(islice(self._prefixes(self._choices(values), reverse), count_max + 1))
+        return keys if len(keys) <= count_max else None
+
+    async def keys(self, row: Row, x: Bindings, reverse: bool = False) -> AsyncIterator[list[bytes]]:
         """Yield the keys of a point read in index order, a few at a time."""
-        keys = self._prefixes(self._choices(self.values(row, x.params, x.env)), reverse)
+        keys = self._prefixes(await paced_call(self._choices, self.values(row, x.params, x.env)), reverse)
         while some := list(islice(keys, LISTED_MAX)):
             yield some
 
@@ -109,6 +118,8 @@ class BoundsCode:
         if self.is_single:
             leading = values[: self._count]
             spans = [] if None in leading else self._spans([self.encode(leading)], suffixes)
+        elif has_many_parts(values):
+            return None
         else:
             choices = self._choices(values)
             if prod(map(len, choices)) * self.fan_out > LISTED_MAX:
@@ -126,7 +137,7 @@ class BoundsCode:
                 yield spans
             return
         values = self.values(row, x.params, x.env)
-        choices = self._choices(values)
+        choices = await paced_call(self._choices, values)
         suffixes = self._suffixes(values) if self._has_range else _ALL
         if suffixes is None or not all(choices):
             return
@@ -192,11 +203,11 @@ class BoundsCode:
                 continue
             if part.kind == KeyPartKind.ARRAY:
                 given = elements(given[0] or [])
-            encoded = {self._element(at, value): value for value in given if value is not None}
+            encoded = {self._element(at, value): value for value in paced(given) if value is not None}
+            ordered = paced_sort(encoded)
             if at == 0 and self.index.location.group_id:
-                choices.append([self._prefix_for(at, encoded[one]) + one for one in sorted(encoded)])
-            else:
-                choices.append(sorted(encoded))
+                ordered = [self._prefix_for(at, encoded[one]) + one for one in paced(ordered)]
+            choices.append(ordered)
         return choices
 
     def _prefix_for(self, at: int, value: Datum) -> bytes:

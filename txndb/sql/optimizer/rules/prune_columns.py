@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from txndb.sql.large_values import paced
 from txndb.sql.plan.expr import Expr, columns_of, is_volatile
 from txndb.sql.plan.logical import (
     Aggregation,
@@ -33,7 +34,7 @@ def prune_columns(plan: Logical) -> Logical:
 
 
 def _used_columns(exprs: Iterable[Expr]) -> set[int]:
-    return {i for expr in exprs for i in columns_of(expr)}
+    return {i for expr in paced(list(exprs)) for i in columns_of(expr)}
 
 
 def _prune(node: Logical, needed: set[int]) -> Logical:

@@ -19,6 +19,7 @@ from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
 
+_PARSE_STEPS: Final = 10
 _DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 
 
@@ -143,6 +144,7 @@ class TokenStream:
         whole statement, such as "SELECT " for an expression. An error's position is made relative to the routine's
         body.
         """
+        yield_point(_PARSE_STEPS + self.at - first)
         try:
             node = parse_one(before + text)
         except TxndbError as error:
