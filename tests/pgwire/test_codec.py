@@ -246,3 +246,11 @@ def test_execution_with_any_damaged_byte_is_parsed_alike_in_one_piece_and_in_two
         for byte in (b"\0", b"\1", b"B", b"\xff"):
             damaged = bind[:position] + byte + bind[position + 1 :]
             assert parsed(damaged + rest) == parsed(damaged, rest)
+
+
+@pytest.mark.parametrize("count", [32_768, 65_535])
+def test_bind_may_have_a_format_code_for_each_of_the_most_parameters(count: int) -> None:
+    formats = (1,) * count
+    values = [None] * count
+    parsed = parser_after_startup().feed(frontend.bind("", "", values, formats, ()))
+    assert parsed == [frontend.Bind("", "", formats, values, ())]

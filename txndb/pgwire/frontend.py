@@ -223,14 +223,12 @@ def _parse(data: bytes, at: int, stop: int) -> FrontendMessage:
 
 
 def _formats(data: bytes, at: int) -> tuple[tuple[int, ...], int]:
-    count = unpack_i16(data, at)[0]
+    count = unpack_u16(data, at)[0]
     at += 2
     if count == 0:
         return (), at
     if count == 1:
         formats: tuple[int, ...] = (unpack_i16(data, at)[0],)
-    elif count < 0:
-        raise ValueError(f"invalid number of format codes: {count}")
     else:
         formats = tuple(unpack_i16(data, at + 2 * index)[0] for index in range(count))
     for code in formats:
@@ -491,7 +489,7 @@ def bind(
 
 
 def _format_codes(formats: tuple[int, ...]) -> bytes:
-    return pack_i16(len(formats)) + b"".join(pack_i16(code) for code in formats)
+    return len(formats).to_bytes(2, "big") + b"".join(pack_i16(code) for code in formats)
 
 
 def describe(kind: str, name: str) -> bytes:
