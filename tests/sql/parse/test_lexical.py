@@ -94,6 +94,7 @@ def test_long_tokens_are_masked_like_short_ones():
     secret = "secret" * 100
     for written in (f"'{secret}'", f"$${secret}$$", f'"{secret}"', secret, f"/*{secret}*/ secret"):
         assert _logged_as_long(f"ALTER ROLE u PASSWORD {written}") == "ALTER ROLE u PASSWORD ?"
+    assert _logged_as_long(f"CALL p('{secret}'/**/)") == "CALL p(??)"
     assert _logged_as_long("DROP TABLE " + "T" * 600) == f'DROP TABLE "{"t" * 63}"'
 
 

@@ -103,13 +103,16 @@ def _with_short_tokens(sql: str) -> str:
     for token in tokenize(sql):
         yield_point()
         gap = sql[at : token.start]
-        pieces.append(" /**/ " if "-" in gap or "/" in gap else gap[:1])
+        if "-" in gap or "/" in gap:
+            pieces.append(" " * gap[0].isspace() + "/**/" + " " * gap[-1].isspace())
+        else:
+            pieces.append(gap[:1])
         if token.end - token.start <= _TOKEN_CHARS_MAX:
             pieces.append(sql[token.start : token.end])
         elif token.kind == "IDENT":
-            pieces.append(' "' + token.value.replace('"', '""') + '" ')
+            pieces.append('"' + token.value.replace('"', '""') + '"')
         else:
-            pieces.append(" '' ")
+            pieces.append("''")
         at = token.end
     return "".join(pieces)
 
