@@ -33,6 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 FEW_PARTS: Final = 64
 """A value with at most this many parts is processed without any accounting."""
 CHUNK_PARTS: Final = 1024
+MANY_PARTS: Final = 4096
 SORTED_PARTS: Final = 16_384
 PART_BYTES: Final = 64
 """The typical memory of one part of a value as a Python object, without its text."""
@@ -185,13 +186,16 @@ def paced_sort(parts: Collection[T], key: Any = None) -> list[T]:
 
 
 def has_many_parts(values: Sequence[Any]) -> bool:
-    """Return whether there are many values, or one of them is an array that may have many elements."""
-    if len(values) > 4 * CHUNK_PARTS:
-        return True
-    for value in values:
-        if isinstance(value, list) and value and (len(value) > 4 * CHUNK_PARTS or isinstance(value[0], list)):
-            return True
-    return False
+    """Return whether there are many values, counting each element of an array."""
+    total = 0
+    for value in islice(values, MANY_PARTS):
+        count = 1
+        inner = value
+        while isinstance(inner, list) and inner:
+            count *= len(inner)
+            inner = inner[0]
+        total += count
+    return total >= MANY_PARTS
 
 
 async def paced_call(function: Callable[[Any], T], values: Sequence[Any]) -> T:

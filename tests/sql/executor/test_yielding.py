@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 
 import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.executor import codegen
 from txndb.sql.executor.context import PAUSE_ROWS
+from txndb.sql.large_values import has_many_parts
 
 ROWS = 12 * PAUSE_ROWS
 
@@ -73,3 +75,29 @@ def test_constant_array_is_not_searched_for_each_row(
     monkeypatch.delattr(codegen, "_quantified")
     sql = f"SELECT count(*) FROM generate_series(1, 100) g WHERE g {comparison} (ARRAY{list(range(1, 21))})"
     assert run_async(turns_during(sql))[1] == [(count,)]
+
+
+def test_search_of_a_long_array_for_single_rows_yields_to_the_event_loop() -> None:
+    array = ",".join(map(str, range(1000, 11_000)))
+    inner = f"SELECT count(*) FROM generate_series(k, k) g WHERE g <> ALL ('{{{array}}}')"
+    turns, rows = run_async(turns_during(f"SELECT sum(({inner})) FROM generate_series(1, 500) k"))
+    assert rows == [(500,)]
+    assert turns >= 50
+
+
+def test_array_is_not_hashed_for_searches_that_end_early() -> None:
+    test = codegen._member_test([1, *[bytearray()] * 100], False)  # These elements cannot be hashed.
+    assert all(test(1) for _ in range(50))
+
+
+@pytest.mark.parametrize("array", [None, [], [1, 2], [None, 2], [[1, 2], [3, None]]])
+def test_member_test_agrees_with_comparing_each_element(array) -> None:
+    for compare, is_negated in ((operator.eq, False), (operator.ne, True)):
+        test = codegen._member_test(array, is_negated)
+        for value in [None, 2, 7, 1, 3] * 3:
+            assert test(value) is codegen._quantified(value, array, compare, is_negated)
+
+
+def test_array_of_several_dimensions_is_judged_by_all_of_its_elements() -> None:
+    assert not has_many_parts([[[1, 2], [3, 4]]])
+    assert has_many_parts([[[1] * 100] * 100])

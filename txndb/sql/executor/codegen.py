@@ -113,6 +113,7 @@ Python's parser accepts only 200 nested parentheses, and one expression node may
 SMALL_NODES: Final = 12
 LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
+_COMPARISONS_PER_STEP: Final = 32
 _PLAIN_OIDS: Final = (TEXT.oid, UUID.oid, DATE.oid)
 """Some types whose values Python compares as SQL does."""
 _STRUCTURED_OIDS: Final = (
@@ -527,6 +528,9 @@ class Codegen:
 
     def _quantified(self, expr: Quantified) -> str:
         left = expr.left.type
+        is_short = isinstance(expr.array, MakeArray) and len(expr.array.items) <= LIST_ITEMS_MAX
+        if is_unbounded(left) or not is_short:
+            require_yield_points()
         alike = left.oid == expr.array.type.element or {left.oid, expr.array.type.element} <= {*INTEGER_OIDS}
         if (
             expr.name == ("<>" if expr.all else "=")
@@ -540,8 +544,6 @@ class Codegen:
                 value = self.value(expr.left)
                 test = self._once(f"{self.bind(_member_test)}({self.value(expr.array)}, {expr.all!r})")
                 return f"{test}({value})"
-        if is_unbounded(left):
-            require_yield_points()
         return (
             f"{self.bind(_quantified, 'f')}({self.value(expr.left)}, {self.value(expr.array)}, "
             f"{self.bind(expr.compare, 'f')}, {expr.all!r})"
@@ -822,14 +824,36 @@ def _quantified(
 
 
 def _member_test(array: list[Datum] | None, is_negated: bool) -> Callable[[Datum], bool | None]:
-    """Return a function that evaluates `value = ANY (array)` or its negation, `value <> ALL (array)`, by a lookup in a
-    set, with SQL's rules for NULL."""
-    members = set(elements(array or []))
-    present = not is_negated
-    absent = None if array is None or None in members else is_negated
-    if not members:
-        return lambda _: absent
-    return lambda value: None if value is None else present if value in members else absent
+    """Return a function that evaluates `value = ANY (array)` or its negation, `value <> ALL (array)`.
+
+    It may serve a single row, so it builds a set only when its searches of the array have cost about as much.
+    """
+    if not array:
+        return lambda _: None if array is None else is_negated
+    items = elements(array) if isinstance(array[0], list) else array
+    members: set[Datum] = set()
+    comparisons_left = 2 * len(items)
+
+    def search(value: Datum) -> bool:
+        nonlocal comparisons_left
+        try:
+            compared = items.index(value) + 1
+        except ValueError:
+            compared = len(items) + 1
+        pause(compared // _COMPARISONS_PER_STEP)
+        comparisons_left -= compared
+        if comparisons_left < 0:
+            members.update(items)
+        return compared <= len(items)
+
+    def test(value: Datum) -> bool | None:
+        if value is None:
+            return None
+        if value in members if members else search(value):
+            return not is_negated
+        return None if None in (members or items) else is_negated
+
+    return test
 
 
 def _subscript(base: Datum, index: int | None, origin: int) -> Datum:

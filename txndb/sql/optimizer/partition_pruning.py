@@ -8,6 +8,7 @@ understood here just prunes nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,11 +16,14 @@ from txndb.errors import ConcurrentUpdateError
 from txndb.errors.retry_causes import RetryCause
 from txndb.primitives.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
-from txndb.sql.large_values import paced
+from txndb.sql.large_values import paced, pause
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
+from txndb.sql.types.ordering import elements
+
+_LOOKUP_STEPS: Final = 4
 
 Test = Callable[[Sequence[Datum]], set[int]]
 """A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
@@ -112,11 +116,7 @@ class Pruning:
                 key, condition.left, array, element_of(array.type)
             ):
                 slot = self._add_value(array)
-                return lambda values: {
-                    partition_id
-                    for operand in paced(_elements(values[slot]))
-                    for partition_id in partition_bounds.may_hold("=", operand)
-                }
+                return lambda values: _holding_any(partition_bounds, values[slot])
         for operator, value in _key_comparisons(key, condition):
             if operator == "=" or partition_bounds.strategy != "hash":
                 return self._comparison_test(partition_bounds, operator, value)
@@ -127,8 +127,13 @@ class Pruning:
         return lambda values: partition_bounds.may_hold(operator, values[slot])
 
 
-def _elements(array: Datum) -> list[Datum]:
-    return [element for item in array for element in _elements(item)] if isinstance(array, list) else [array]
+def _holding_any(partition_bounds: PartitionBounds, array: Datum) -> set[int]:
+    """Return the ids of the partitions that may hold an element of the array."""
+    partition_ids: set[int] = set()
+    for operand in elements(array or []):
+        pause(_LOOKUP_STEPS)
+        partition_ids |= partition_bounds.may_hold("=", operand)
+    return partition_ids
 
 
 def _disjunction_test(tests: Sequence[Test | None]) -> Test | None:
