@@ -16,7 +16,7 @@ import msgspec
 from txndb.resources import limits
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.precedence import number
-from txndb.sql.parse.runs import BOUNDED, NOT_CONTINUED, REPEATS_MAX, SIMPLE_STRING, TURN_CHARS, comment_end
+from txndb.sql.parse.runs import BOUNDED, NOT_CONTINUED, SIMPLE_STRING, TURN_CHARS, comment_end
 from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 from txndb.text.deferred_pattern import DeferredPattern
 from txndb.text.lexical import (
@@ -52,10 +52,11 @@ class Literal(msgspec.Struct, frozen=True, gc=False):
 _ESCAPE_STRING: Final = rf"'(?>[^'\\]++|\\\\|''){BOUNDED}'{NOT_CONTINUED}"
 _AFTER_NUMBER: Final = rf"(?!{IN_WORD})(?!\.)"
 _PLAIN: Final = rf"""[^'"$0-9.;/\-{_MARKS}]*+"""
-_NO_LITERAL: Final = (
-    rf"""{_PLAIN}(?>(?:"[^"{_MARKS}]*+"\.?+(?![0-9])|\.(?![0-9])|-(?!-)|/(?!\*)|[0-9$](?<={IN_WORD}.){IN_WORD}*+)"""
-    rf"{_PLAIN}){BOUNDED}"
+_INERT: Final = DeferredPattern(
+    rf"""(?:"[^"{_MARKS}]*+"\.?+(?![0-9])|\.(?![0-9])|-(?!-)|/(?!\*)|[0-9$](?<={IN_WORD}.){IN_WORD}*+)"""
 )
+"""Text that `_PLAIN` stops at, although it begins no literal or comment."""
+_NO_LITERAL: Final = rf"{_PLAIN}(?>{_INERT.pattern}{_PLAIN}){BOUNDED}"
 _NEXT: Final = DeferredPattern(
     rf"""({_NO_LITERAL})
     (?: ([0-9]{{1,9}}+){_AFTER_NUMBER}                                        # 2 small integer
@@ -102,7 +103,7 @@ def split_literals(sql: str) -> tuple[str, list[Literal]] | None:
         if at >= turn_end:
             turn_end = at + TURN_CHARS
             yield_point(limits.STATEMENT_TURN_STEPS)
-            if len(gap) >= REPEATS_MAX:  # The pattern may have stopped in the middle of a word.
+            if _INERT.match(sql, start):  # The gap has reached its bound, perhaps in the middle of a word.
                 return None
         if group == 2:
             pieces.append(gap + INTEGER_MARK)

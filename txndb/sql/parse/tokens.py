@@ -140,13 +140,13 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = SqlState.
 
 _PLAIN_TOKENS: Final = re.compile(
     r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
-    rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}(?=\s*+(?!-?\Z|--))"
+    rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}"
 )
 """A pattern that skips at least 1,000 common tokens in one match, so that `check_length` can count quickly.
 
-It may count adjacent tokens as one, but never one token as two, so the count is a lower bound. It is applied to a
-piece of the text, and fails if the last token may go on beyond that piece.
+It may count adjacent tokens as one, but never one token as two, so the count is a lower bound.
 """
+_NO_NEXT_TOKEN: Final = re.compile(r"\s*+(?:-?\Z|--)")
 
 
 def _too_many_tokens() -> SqlError:
@@ -170,9 +170,12 @@ def check_length(sql: str) -> None:
         return
     at = 0
     for _ in range(0, limits.STATEMENT_TOKENS_MAX, 1000):
-        found = _PLAIN_TOKENS.match(sql, at, at + 2 * runs.TURN_CHARS)
+        piece_end = at + 2 * runs.TURN_CHARS
+        found = _PLAIN_TOKENS.match(sql, at, piece_end)
         if found is None:
             return
+        if piece_end < len(sql) and _NO_NEXT_TOKEN.match(sql, found.end(), piece_end):
+            return  # The last token may go on in the next piece, where it would count again.
         yield_point((found.end() - at) // runs.CHARS_PER_STEP)
         at = found.end()
     raise _too_many_tokens()
