@@ -18,6 +18,7 @@ CHARS_PER_STEP: Final = 16
 TURN_CHARS: Final = STATEMENT_TURN_STEPS * CHARS_PER_STEP
 """A scanner lets other tasks run after this much text, even if it has found few tokens."""
 REPEATS_MAX: Final = 2 * TURN_CHARS
+"""This must exceed `TURN_CHARS`, because `split_literals` checks for the bound only when it yields."""
 
 BOUNDED: Final = f"{{0,{REPEATS_MAX}}}+"
 """The quantifier for a group."""
