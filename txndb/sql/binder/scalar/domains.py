@@ -24,6 +24,7 @@ from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import And, Call, CheckElements, Col, Const, Expr, IsTest, Let, Operand, transform
 from txndb.sql.types.core import BOOL, ROW_TYPES, SqlType, element_of, type_by_oid
+from txndb.sql.types.text.strings import quote_ident
 
 VALUE = "value"
 
@@ -120,13 +121,14 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
     names = [check.name for check in domain.checks]
     schema = st.catalog.by_id(domain.schema_id)
     violation = partial(sql_error, schema="" if schema is None else schema.name, datatype=domain.name)
+    quoted = quote_ident(domain.name)
 
     def test(given: Datum, *results: bool | None) -> Datum:
         if given is None and domain.not_null:
-            raise violation(SqlState.NOT_NULL_VIOLATION, f"domain {domain.name} does not allow null values")
+            raise violation(SqlState.NOT_NULL_VIOLATION, f"domain {quoted} does not allow null values")
         for name, result in zip(names, results, strict=True):
             if result is False:
-                message = f'value for domain {domain.name} violates check constraint "{name}"'
+                message = f'value for domain {quoted} violates check constraint "{name}"'
                 raise violation(SqlState.CHECK_VIOLATION, message, constraint=name)
         return given
 
